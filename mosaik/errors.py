@@ -147,15 +147,16 @@ def _unpickle(of: type[MosaikError], args: tuple[Any, ...]) -> MosaikError:
 class ConfigError(MosaikError, ValueError):
     """A setting or an argument cannot be used, and repeating the call will not help.
 
-    The message names it. This includes a key file or data directory that is missing, readable by other
-    users or owned by another node, and a handle that is used outside its thread, event loop or process.
+    The message names the setting or argument. The error is also raised for a key file or data directory
+    that is missing, readable by other users or owned by another node, and a handle that is used outside its
+    thread, event loop or process.
     """
 
 
 class InvalidIdempotencyKey(ConfigError):
     """The idempotency key or its scope cannot be used. The command was not sent.
 
-    Each must be a text of 1 to 1,024 characters, an `int` or a `UUID`.
+    The key and the scope must each be a string of 1 to 1,024 characters, an `int` or a `UUID`.
     """
 
 
@@ -172,7 +173,8 @@ class StorageError(MosaikError):
 
     Attributes:
         url: The store's URL with its secrets masked, or empty if it is unknown.
-        is_transient: The cause is known to pass by itself, so even a starting group waits for that.
+        is_transient: True if the cause is known to be temporary. Even a group that is starting then waits
+            and retries, instead of failing.
     """
 
     def __init__(self, message: str, *, url: str = "", is_transient: bool = False) -> None:
@@ -250,7 +252,9 @@ class StoragePoisoned(StorageError):
 
 
 class StorageLost(StoragePoisoned):
-    """The connection to a database server was lost, or the server failed a write. Its outcome is unknown.
+    """The connection to a database server was lost, or the server failed a write.
+
+    The write's outcome is unknown.
 
     The store itself is not known to be faulty. A running node also reopens a store with this error
     after one of its files was deleted or replaced.
@@ -270,7 +274,7 @@ class NotRetained(StorageError):
 
     Attributes:
         first: The lowest index whose state is retained.
-        last: The highest such index.
+        last: The highest index whose state is retained.
     """
 
     def __init__(self, message: str, *, first: int = 0, last: int = 0) -> None:
@@ -372,15 +376,15 @@ class TooManyKeys(Offline):
     """The command was not applied, because its idempotency key is new and there is no room for it.
 
     The message says what is full: the share of the key's scope, the share of the caller's credential, or
-    the group's table. The key stays unused, and a retry succeeds once older keys have expired. A repeat of
-    a key that is in use never raises this.
+    the group's table. The key stays unused, and a retry succeeds once older keys have expired. A retry with
+    a key that is already in use never raises this error.
     """
 
 
 class OutcomeUnknown(GroupError):
     """The commands may or may not have been applied.
 
-    They timed out or their session expired while they were in flight, or the leader failed during a
+    The commands timed out or their session expired while they were in flight, or the leader failed during a
     ``feed``. A retry can apply them twice, unless it repeats an ``idempotency_key``.
 
     Attributes:
@@ -395,8 +399,8 @@ class OutcomeUnknown(GroupError):
 class BatchRejected(GroupError):
     """Some commands of a batch were rejected or failed. All the others took effect.
 
-    It is not a `Rejected`, which would say that nothing has changed. Its `__cause__` is the first
-    error in `results`.
+    This error is not a `Rejected`, because a `Rejected` means that nothing has changed. Its `__cause__` is
+    the first error in `results`.
 
     Attributes:
         results: For each command in order, its result, its `Rejected` or its `CommandFailed`.
@@ -414,10 +418,10 @@ class ImportStopped(GroupError):
     A row is an item of the iterable. Rows count from 1, including those that were skipped.
 
     Attributes:
-        skip: The rows up to this one are done, except those in `failed` and `in_doubt`: they were
-            applied, skipped, or passed to ``on_rejected``. No later row was applied, unless it is in
-            doubt. Pass it as ``skip`` to continue.
-        failed: The error of each row that was invalid, was rejected or has failed. These had no effect.
+        skip: The number to pass as ``skip`` to continue the import. Every row up to this number was
+            applied, skipped or passed to ``on_rejected``, unless it is in `failed` or `in_doubt`. No later
+            row was applied, unless it is in `in_doubt`.
+        failed: The error of each row that was invalid, was rejected or has failed. These rows had no effect.
         in_doubt: The rows that may have been applied, or may still be, in ascending order.
     """
 
@@ -466,8 +470,8 @@ class Compacted(GroupError):
 class PurgeIncomplete(GroupError):
     """The purge that a task has called is incomplete. The message says why, with the remedies.
 
-    Unless the task catches it, the task fails at once. Each retry would destroy the events again, and
-    rewrite every store.
+    Unless the task catches this error, the task fails without a retry, because each retry would delete the
+    history of events again, and rewrite every store.
     """
 
 
@@ -482,13 +486,13 @@ class LeaseLost(GroupError):
 class VersionNotInForce(GroupError):
     """A command, query or argument is newer than the machine version in force. Nothing was applied.
 
-    `Group.upgrade` raises it while some members are not known to run the newer version, if
+    `Group.upgrade` raises this error while some members are not known to run the newer version, if
     `Machine.migrate` raises, and in safe mode. A client also gets it for a kind of request that the
     member's release of mosaik does not know.
 
     Attributes:
         is_retired: The call is known to use a retired command, argument or field, so no retry can help.
-            The query of a `Client` does not report it.
+            A `Client` does not set this attribute for a query.
     """
 
     is_retired: bool = False
@@ -497,8 +501,9 @@ class VersionNotInForce(GroupError):
 class ApplyError(GroupError):
     """The state machine raised an exception while it applied a command or restored a snapshot.
 
-    The group ends on that node. For a `Machine`, the cause is ``on_new_cluster`` or ``migrate`` at the start
-    of a cluster, or its snapshot. Its commands fail with `CommandFailed` instead.
+    The group ends on that node. A `Machine` causes this error only in ``on_new_cluster`` or ``migrate`` at
+    the start of a cluster, or with its snapshot. An exception in a command of a `Machine` raises
+    `CommandFailed` instead.
 
     Attributes:
         index: The log index of the command, or of the snapshot's last entry.
@@ -523,7 +528,8 @@ class GroupMismatch(GroupError):
 
     Either a node without a log found a peer with the same key and machine but other parameters or
     validators, or the state machine differs: it has another signature, it is older than the version in
-    force, or it has a change that needs a mark. `mosaik schema check` lists those.
+    force, or it has a change that must be marked in the code, such as a rename. `mosaik schema check` lists
+    such changes.
 
     Attributes:
         peer: The id of the peer with other parameters or validators. Empty if the machine differs.
@@ -591,7 +597,7 @@ class DuplicateKey(Rejected):
     Attributes:
         index: The name of the index's attribute.
         value: The field's value that both records have, or a tuple if the index has several fields.
-        keys: The key of the record that the index has, and that of the other record.
+        keys: The key of the record that is already in the index, and the key of the other record.
     """
 
     def __init__(
@@ -606,15 +612,15 @@ class DuplicateKey(Rejected):
 class IdempotencyConflict(Rejected):
     """The idempotency key was used for a different command. This command was not applied.
 
-    Usually a retry has built an argument anew. The message names the command's fields that have a
-    default factory, such as `uuid4`.
+    Usually a retry has computed a new value for an argument. The message names the command's fields that
+    have a default factory, such as `uuid4`.
     """
 
 
 class RejectionUnavailable(Rejected):
     """The command was rejected or has failed, but its error was not kept for the retry, or cannot be read.
 
-    The command had no effect. It is to a rejection what `ResultUnavailable` is to a result.
+    The command had no effect. A command that was applied raises `ResultUnavailable` instead.
     """
 
 
@@ -633,7 +639,9 @@ class PermissionDenied(Rejected):
 
 
 class RemoteTraceback(Exception):
-    """Where a command or query has raised. It is never raised, but is the `__cause__` of the caller's error.
+    """The place on a member where a command or query raised an exception.
+
+    A `RemoteTraceback` is never raised itself. It is the `__cause__` of the error that the caller gets.
 
     Attributes:
         node: The short id of the member that ran the code, and its name if it has one.
@@ -656,9 +664,10 @@ class RemoteTraceback(Exception):
 class CommandFailed(MosaikError):
     """A command of a `Machine` raised an unexpected exception or exceeded a limit. It had no effect.
 
-    It is not a `Rejected`, because the machine has decided nothing: the command may succeed when it is
-    sent again, also with the same idempotency key. The message has the exception's type and text, and
-    `__cause__` is a `RemoteTraceback`. The leader logs the traceback too. The group continues.
+    This error is not a `Rejected`, because the machine did not decide to refuse the command: the command
+    may succeed when it is sent again, also with the same idempotency key. The message has the exception's
+    type and text, and `__cause__` is a `RemoteTraceback`. The leader logs the traceback too. The group
+    continues.
     """
 
     def __setstate__(self, state: dict[str, Any] | None, /) -> None:
@@ -674,16 +683,18 @@ class TimeLimitExceeded(CommandFailed):
     The limit is a quarter of ``election_timeout`` in CPU time, and at least 0.1 seconds. Touch fewer
     rows per call, as with `Table.range`, or raise the timeout with `Group.reconfigure`.
 
-    With any machine, a client also gets it for a query that blocks the members until they seem dead.
+    With any machine, a client also gets this error for a query that blocks the members for so long that
+    they seem to be down.
     """
 
 
 class AdditionNotInForce(VersionNotInForce, CommandFailed):
     """A command of a `Machine` needs something that not every member has. It had no effect.
 
-    The message names that: a command, an argument, an attribute, a field, or a member of an enum or a
-    union. Send the command again after the rollout, also with the same idempotency key. Catch it as
-    `VersionNotInForce`. It is also raised for what was removed or retired; then update the caller.
+    The message names what is missing: a command, an argument, an attribute, a field, or a member of an enum
+    or a union. Send the command again after the rollout, also with the same idempotency key. Catch this
+    error as `VersionNotInForce`. It is also raised for something that was removed or retired; in that case,
+    update the caller.
 
     An existing call that merely stores something new, or reads a new index, waits instead, unless the
     addition needs an operator.
@@ -706,7 +717,7 @@ ERROR_RESULTS: Final = (Rejected, CommandFailed)
 class InvalidRequest(Rejected):
     """A built-in machine or a collection refused a request. Nothing was changed.
 
-    Unlike that of the application's `Rejected`, its message is not meant for the public.
+    Unlike the message of an application's `Rejected`, this error's message is not meant for end users.
     """
 
 

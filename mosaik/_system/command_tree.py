@@ -33,7 +33,7 @@ if sys.platform == "win32":
     FORWARDED_SIGNALS: Final[tuple[int, ...]] = (*STOP_SIGNALS, *OTHER_SIGNALS)
 
     class CommandTree(ProcessTree):
-        """The command shares the console and the standard streams. Windows has no job control."""
+        """A command's process and its descendants. `close` kills the processes that remain."""
 
         def spawn_command(
             self, command: Sequence[str], environ: Mapping[str, str]
@@ -76,7 +76,7 @@ else:
     )
 
     class CommandTree(ProcessTree):
-        """One command and its descendants. `close` kills those that remain."""
+        """A command's process and its descendants. `close` kills the processes that remain."""
 
         def __init__(self) -> None:
             self._shares_job: Final = at_start().had_terminal

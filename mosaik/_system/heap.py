@@ -39,7 +39,10 @@ def map_large_blocks() -> None:
 
 
 async def trim_heap(run_in_thread: Callable[..., Awaitable[object]]) -> None:
-    """Return the heap's free pages to the system. glibc keeps those that lie below a used one."""
+    """Periodically return the heap's free memory pages to the operating system.
+
+    Without this, glibc keeps every free page that lies below a page in use.
+    """
     while trim := _find("malloc_trim"):
         await asyncio.sleep(_TRIM_INTERVAL)
         await run_in_thread(trim, 0)

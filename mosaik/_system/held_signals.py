@@ -36,7 +36,10 @@ def _hold(signum: int, _frame: object) -> None:
 
 @contextmanager
 def holding_signals() -> Generator[None]:
-    """Hold SIGHUP and the stop signals. One that is ignored, as under nohup, stays so."""
+    """Defer SIGHUP and the stop signals while the block runs.
+
+    A signal that is being ignored, as under nohup, stays ignored.
+    """
     with ExitStack() as undo:
         undo.callback(_held.clear)
         with suppress(ValueError):  # Only the main thread handles signals.

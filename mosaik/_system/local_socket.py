@@ -70,7 +70,7 @@ def connect(name: str, timeout: float, *, owned: Path | None) -> socket.socket:
     Raises:
         ConnectionRefusedError: No process listens. It may also be `FileNotFoundError`.
         PermissionError: The process belongs to another user.
-        BlockingIOError: Its queue has been full for ``timeout`` seconds.
+        BlockingIOError: The listener's queue of connections has been full for ``timeout`` seconds.
     """
     connection, address = _new_socket(), _address(name)
     try:

@@ -21,7 +21,7 @@ _BLOCKS: Final = range(12_000, 32_000, _BLOCK_SIZE)
 def free_ports(count: int) -> list[int]:
     """Return `count` distinct TCP ports that are currently free on 127.0.0.1.
 
-    Each process takes turns through its own block of 200 ports, so no other caller gets these while
+    Each process cycles through its own block of 200 ports, so no other caller gets the returned ports while
     their server is starting or down.
 
     Raises:

@@ -20,7 +20,7 @@ if sys.platform == "win32":
     from mosaik._system.windows_processes import CREATE_SUSPENDED, Job, set_suspended
 
     class ProcessTree:
-        """One command and its descendants. `close` kills those that remain."""
+        """A command's process and its descendants. `close` kills the processes that remain."""
 
         def __init__(self) -> None:
             self._job: Final = Job()
@@ -28,7 +28,11 @@ if sys.platform == "win32":
         def start(
             self, command: Sequence[str], environ: Mapping[str, str]
         ) -> subprocess.Popen[bytes]:
-            """Start the command. It shares the console, so it gets Ctrl-C itself and decides."""
+            """Start the command.
+
+            The command shares this console, so it receives Ctrl-C directly and decides itself whether to
+            exit.
+            """
             on_signals(asyncio.get_running_loop(), STOP_SIGNALS, lambda: None)
             return self.spawn(command, environ)
 
@@ -84,7 +88,7 @@ else:
     _FORWARDED: Final = (*STOP_SIGNALS, *HANGUP_SIGNALS, *OTHER_SIGNALS)
 
     class ProcessTree:
-        """One command and its descendants. `close` kills those that remain."""
+        """A command's process and its descendants. `close` kills the processes that remain."""
 
         def __init__(self) -> None:
             script = [sys.executable, "-I", "-S", watchdog.__file__]

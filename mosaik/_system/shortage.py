@@ -12,7 +12,7 @@ _SPARE_DESCRIPTORS: Final = 32
 
 
 def with_causes(error: BaseException) -> list[BaseException]:
-    """Return an error, its cause, the cause of that, and so on."""
+    """Return an error, followed by the chain of its causes."""
     chain = [error]
     while (cause := chain[-1].__cause__) is not None and cause not in chain:
         chain.append(cause)

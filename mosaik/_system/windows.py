@@ -110,7 +110,11 @@ if sys.platform == "win32":
             _require(_create_directory(_checked(path), attributes), path)
 
     def sync_directory(path: str) -> None:
-        """Flush a directory. That takes one of two rights, and a drive's root grants only the second."""
+        """Flush a directory to disk.
+
+        Windows requires the right to add a file or the right to add a subdirectory. Both are tried, because
+        the root of a drive grants only the second.
+        """
         rest = (_SHARE_READ_WRITE | _SHARE_DELETE, None, _OPEN_EXISTING, _BACKUP_SEMANTICS)
         try:
             handle = _open(path, _FILE_ADD_FILE, *rest)

@@ -51,7 +51,10 @@ class Baseline(NamedTuple):
     roots: dict[str, int]
 
     def is_older_than(self, path: str) -> bool:
-        """Return True if a file was written since, or lies in a root that was replaced or linked anew."""
+        """Return True if the file was written after this object's time, or its root directory has changed.
+
+        A root has changed if it was replaced, or if its link now points elsewhere.
+        """
         stamp = stamp_of(path)
         return self.time_ns <= stamp.written_ns <= time.time_ns() or any(
             stamp.inode and path.startswith(root) and stamp_of(root).inode != inode
@@ -186,7 +189,10 @@ def _inodes_of(directories: list[str]) -> dict[str, int]:
 
 
 def _sources_around(top: str) -> Iterator[str]:
-    """Yield the source files of a top-level package, and then those beside it, unless it is installed."""
+    """Yield the source files of a top-level package.
+
+    Unless the package is installed in site-packages, also yield the source files in its parent directory.
+    """
     root = os.path.dirname(top)
     is_installed = os.path.basename(root) in ("site-packages", "dist-packages")
     entries = (entry for each in ([top] if is_installed else [top, root]) for entry in _walk(each))

@@ -12,9 +12,10 @@ _NAME: Final = "mosaik-raft"
 
 
 def own_distribution() -> Distribution | None:
-    """Return the metadata of the release that is running, or else that of any release of mosaik.
+    """Return the metadata of the release that is running, or else of any installed release of mosaik.
 
-    An interrupted upgrade can leave another release's, and importlib takes whichever it finds first.
+    An interrupted upgrade can leave the metadata of another release behind, and importlib takes whichever
+    it finds first.
     """
     found = [*distributions(name=_NAME)]
     current = (each for each in found if _field(each, "Version") == __version__)
@@ -39,7 +40,7 @@ def _field(package: Distribution | None, name: str) -> str:
 
 
 def load_entry_point(point: EntryPoint) -> Any:
-    """Do `EntryPoint.load`, but import the enclosing packages first.
+    """Load an entry point like `EntryPoint.load`, but import the enclosing packages first.
 
     Python locks a module before it runs the `__init__` of its package. If that needs a module which another
     thread is importing, and that thread needs the locked one, one of them gets a half-initialized module.

@@ -12,7 +12,7 @@ from types import FrameType
 
 
 def reraise_interruption(error: BaseException) -> None:
-    """Raise this error, or the one that it wraps, if a signal handler has raised it. Otherwise return."""
+    """Raise ``error`` or its cause again if a signal handler raised it. Otherwise do nothing."""
     for candidate in filter(None, (error, error.__cause__)):
         frames = (frame for frame, _ in walk_tb(candidate.__traceback__))
         if any(_is_handler(inner, outer) for outer, inner in pairwise(frames)):

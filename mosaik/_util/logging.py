@@ -34,7 +34,10 @@ def printable(text: str) -> str:
 
 
 class Lines:
-    """The last argument of a log message, if its text has several lines. They are kept, and indented."""
+    """Wraps the last argument of a log message, so that its line breaks are kept instead of escaped.
+
+    The lines are indented in the log.
+    """
 
     def __init__(self, value: object) -> None:
         self.value: Final = value
@@ -106,7 +109,10 @@ class RateLimitedLog:
         self._dropped: dict[str, int] = {}
 
     def warning(self, template: str, *values: object, exc_info: bool = False) -> None:
-        """Log a warning unless its template was logged recently. It counts the warnings suppressed since."""
+        """Log a warning unless one with the same template was logged recently.
+
+        The next warning that is logged says how many were suppressed.
+        """
         now = time.monotonic()
         if now < self._next.get(template, 0.0):
             self._dropped[template] = self._dropped.get(template, 0) + 1

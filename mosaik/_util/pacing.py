@@ -67,7 +67,10 @@ class Budget:
 
 
 class Window:
-    """A limit on unconfirmed bytes that follows a path's speed. It bounds the wait behind them in time."""
+    """A limit on the bytes that are sent but not yet confirmed, which adapts to the network's speed.
+
+    The limit bounds the time that a new message waits behind those bytes.
+    """
 
     def __init__(self, least: int, most: int) -> None:
         self._least = self._limit = least

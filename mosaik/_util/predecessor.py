@@ -38,7 +38,10 @@ _IN_AN_ANCESTOR: Final = (
 
 
 class PredecessorWait:
-    """A node's wait for its predecessor. It ends `timeout` seconds after `start`, by the loop's clock."""
+    """A starting node's wait for an earlier process to release a directory, a port or a store.
+
+    The wait ends `timeout` seconds after `start`, by the event loop's clock.
+    """
 
     def __init__(self, timeout: float = 0.0, start: float = 0.0) -> None:
         self._timeout = timeout

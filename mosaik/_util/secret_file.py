@@ -138,7 +138,7 @@ def read_secret_file(
 
 
 def holds_credential(path: str | Path) -> bool | None:
-    """Tell a credential's file from that of a group key, or return None if it cannot be read.
+    """Return True if a key file holds a credential, False if not, or None if it cannot be read.
 
     A pipe gives None too, because reading would empty it.
     """

@@ -26,7 +26,8 @@ P = ParamSpec("P")
 
 #: Seconds that the interpreter's exit waits for the functions that are still running.
 _EXIT_WAIT: Final = 10.0
-#: The same for the functions of tasks. They have had their grace period, and nothing takes their results.
+#: Seconds that the exit waits for task functions. They have had their grace period, and their results are
+#: no longer used.
 TASK_EXIT_WAIT: Final = 1.0
 #: For each thread of all pools, the event of its end, and how long the exit waits for that.
 _threads: Final[dict[Latch, float]] = {}

@@ -18,6 +18,9 @@ except AttributeError:  # A program that embeds Python need not export the C API
 
 
 def untrack(container: list[Any] | dict[Any, Any]) -> None:
-    """Make the collector skip a container. It is still freed when unused, but a cycle through it leaks."""
+    """Make the garbage collector skip a container.
+
+    The container is still freed when it is unused, but a reference cycle through it is never freed.
+    """
     if _untrack is not None and gc.is_tracked(container):
         _untrack(container)

@@ -16,7 +16,10 @@ from mosaik.storage.registry import deleting_storage, locate_storage
 
 
 class DeletePlan(NamedTuple):
-    """What goes with a store. ``is_current`` is True if the node last ran on it."""
+    """The logs and files that deleting a store would remove.
+
+    ``is_current`` is True if the node last ran on this store.
+    """
 
     url: str
     report: StoreReport

@@ -50,7 +50,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
         key: The lineage of the group key.
         components: The other inputs of the group id.
         cluster_id: The cluster id; empty before bootstrap.
-        voted_for: Its vote in that term, as ``peer/store.incarnation``.
+        voted_for: The replica's vote in its current term, as ``peer/store.incarnation``.
         last: The last intact entry.
         watermark: The last entry that is known to have been acknowledged.
         entries: The number of entries after ``last_pruned``, up to ``last``.

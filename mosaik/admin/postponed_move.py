@@ -15,7 +15,10 @@ from mosaik.storage.contract import LogIdentity
 
 
 class PostponedMove:
-    """The gate that each group passes before it opens its log."""
+    """A move between stores (``move_from``) that waits until a group needs the new store.
+
+    Each group calls this object before it opens its log.
+    """
 
     def __init__(self, move: StoreMove) -> None:
         self._move: Final = move

@@ -34,5 +34,5 @@ def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None
 
 
 def warn(message: str) -> None:
-    """Log a warning for the operator. The command line prints those of this logger."""
+    """Log a warning for the operator to the logger ``mosaik.admin``, which the command line prints."""
     get_logger("mosaik.admin").warning("%s", message)

@@ -9,8 +9,9 @@ watermark records (see `mosaik.storage.framework.repair`). So a repair never put
 that was not there before.
 
 The other stores may have pruned an entry. A snapshot that covers it serves instead: the log takes the
-snapshot and is pruned up to it. A missing or corrupt snapshot is replaced likewise. In both cases the
-log must hold the snapshot's last entry, whose checksum proves that they share all earlier entries.
+snapshot and is pruned up to it. A missing or corrupt snapshot is also replaced with a snapshot from another
+store. In both cases the log must hold the snapshot's last entry, whose checksum proves that they share all
+earlier entries.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ class Watch(Handle[aio.Watch[V]], Generic[V]):
 
     @property
     def revision(self) -> int | None:
-        """The ``since`` with which a new watch would continue this one. None before it has started."""
+        """The ``since`` with which a new watch would continue this watch, or None before it has started."""
 
         def revision(events: aio.Watch[V]) -> int | None:
             step = self._step
@@ -161,7 +161,7 @@ class Lease(Handle[aio.Lease]):
 
     Attributes:
         id: The lease's id in the group.
-        ttl: Its time to live in seconds.
+        ttl: The lease's time to live in seconds.
     """
 
     def __init__(self, wrapped: aio.Lease) -> None:
@@ -255,7 +255,10 @@ def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]], limit: Lim
 
 
 class _CallersKV(aio.KV):
-    """The reads of `mosaik.coordination.KV` on the caller's thread. It is its own target, which blocks."""
+    """A `mosaik.coordination.KV` whose reads run on the calling thread instead of the event loop.
+
+    The object is its own query target, and its `query` blocks on the client.
+    """
 
     def __init__(self, client: Client[Any, Any, Any]) -> None:
         self._target = cast("aio.Target", self)
@@ -268,7 +271,11 @@ class _CallersKV(aio.KV):
 def _queries(
     method: Callable[Concatenate[aio.KV, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[KV, P], T]:
-    """Do `waits` for a method that awaits only queries. Those of a client may stay on this thread."""
+    """Make a blocking method from a `KV` coroutine that awaits only queries.
+
+    With a client, the coroutine may run on the calling thread. Otherwise it runs on the event loop, as with
+    `waits`.
+    """
     on_loop = waits(method, query_failure)
 
     def blocking(self: KV, /, *args: P.args, **kwargs: P.kwargs) -> T:

@@ -219,7 +219,10 @@ class LoopThread:
         return task
 
     def _follow(self, work: Awaitable[T]) -> asyncio.Future[T]:
-        """Do `spawn` for any awaitable. A future needs no task, which saves two turns of the loop."""
+        """Run and track any awaitable, like `spawn`.
+
+        A future is not wrapped in a task, which saves two iterations of the event loop.
+        """
         task = asyncio.ensure_future(work, loop=self._loop)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -304,7 +307,10 @@ class LoopThread:
 
 
 class _Call(Generic[T]):
-    """One blocking call. Its methods run on the loop, except `claim`."""
+    """A call that a thread makes on the event loop and waits for.
+
+    All methods except `claim` run on the event loop.
+    """
 
     def __init__(
         self,

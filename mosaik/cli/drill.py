@@ -95,7 +95,7 @@ def drill(
     for name in names:
         own = config.for_group(name)
         found = [] if clusters or point is not None else _find_clusters(source, own, machine)
-        # To prove only one would mean to choose, and the latest may be somebody's copy.
+        # Test every cluster, because the latest one may be only a copy that was restored for a test.
         for cluster in found if len(found) > 1 else [""]:
             started = time.monotonic()
             with _naming_cluster(cluster) if cluster else nullcontext():

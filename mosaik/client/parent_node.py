@@ -38,12 +38,15 @@ class _ParentNode(msgspec.Struct, frozen=True):
     #: The ``MOSAIK_CONFIG`` that the command inherits. Another value is the command's own choice.
     inherited_file: str | None = None
     witness_files: LockedFiles | None = None
-    #: Likewise, the ``MOSAIK_GROUP__KEY_FILE`` that the command inherits.
+    #: The ``MOSAIK_GROUP__KEY_FILE`` that the command inherits. Another value is the command's own choice.
     inherited_key: str | None = None
 
 
 def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Turn a node's overrides, which include its ``listen``, into those of a client on its host."""
+    """Convert a node's setting overrides into the overrides for a client on the same host.
+
+    The client dials the node's ``listen`` address, which ``arguments`` must include.
+    """
     host, port = HostPort.parse(arguments["network.listen"])
     address = HostPort(_LOOPBACK.get(host, host), port)
     return {

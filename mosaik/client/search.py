@@ -100,7 +100,10 @@ class MemberSearch(Generic[C]):
         self._busy_until = 0.0
 
     def learn(self, status: Affiliation) -> None:
-        """Add addresses. The older ones stay, because a member that is cut off lists only itself."""
+        """Remember the member addresses in a status.
+
+        Older addresses are kept too, because a member that is cut off from the others lists only itself.
+        """
         if not status.cluster or status.cluster != self.cluster.id:
             return
         if status.cluster != self._learned_from:
@@ -274,7 +277,7 @@ class MemberSearch(Generic[C]):
                 return
 
     async def _connect_own(self, address: str, met: set[PeerId], *, is_from_mdns: bool) -> C:
-        """Connect to a member of the client's cluster, or of one that it may follow."""
+        """Connect to a member of the client's cluster, or of a cluster that the client may switch to."""
         admit = partial(self.cluster.admit, address, is_from_mdns=is_from_mdns)
         try:
             connection = await self._timed_connect(address, met)

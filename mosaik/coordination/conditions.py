@@ -48,13 +48,14 @@ class Key:
         prefix: The condition must hold for all keys that start with ``key``.
 
     Attributes:
-        value: Its value. This and the next four are compared with ``==``, ``!=``, ``<`` and so on.
-        revision: The revision of its last put.
-        create_revision: The revision of the put that created it.
-        version: The number of its puts.
-        lease: The id of its lease.
-        exists: The condition that it exists.
-        is_absent: The condition that it does not exist.
+        value: The key's value. Compare this attribute, and the next four, with ``==``, ``!=``, ``<`` and so
+            on.
+        revision: The revision of the key's last put.
+        create_revision: The revision of the put that created the key.
+        version: The number of puts to the key.
+        lease: The id of the key's lease.
+        exists: The condition that the key exists.
+        is_absent: The condition that the key does not exist.
     """
 
     def __init__(self, key: str, *, prefix: bool = False) -> None:

@@ -66,7 +66,7 @@ class Lease:
 
     Attributes:
         id: The lease's id in the group.
-        ttl: Its time to live in seconds.
+        ttl: The lease's time to live in seconds.
     """
 
     def __init__(self, target: Target, id: int, ttl: float, sent_at: float) -> None:

@@ -149,7 +149,8 @@ async def execute_urgent(target: Target, command: Command[R]) -> R:
 async def query_seen(target: Target, request: Query[R]) -> R:
     """Run a query on a state at least as new as every result that the target has received.
 
-    A client needs no quorum for that. A member does, because its state goes back while it is rebuilt.
+    A client needs no quorum for such a query. A member needs a quorum, because its state goes back while it
+    is rebuilt.
     """
     if _is_member(target):
         return await query(target, request)

@@ -58,7 +58,10 @@ class AddressBook:
         self._changed = asyncio.Event()
 
     def record(self, entry: PeerEntry, *, verified: bool = False) -> None:
-        """Record a peer that claims to be in one of this node's groups. ``verified``: a bond confirms it."""
+        """Record the addresses of a peer that claims to be in one of this node's groups.
+
+        ``verified`` is True if a bond with the peer confirms the claim.
+        """
         before = self._records.pop(entry.peer, None)
         verified = verified or (before is not None and before.verified)
         now = _Record(entry.addresses, entry.version.update_ms, verified)

@@ -178,7 +178,10 @@ class PeerTable:
     def evict_for(
         self, signed: SignedPeerEntry, keep: Container[PeerId], has_badge: Callable[[PeerId], bool]
     ) -> list[PeerId]:
-        """Evict random peers until the entry fits, except those in `keep` or with a badge. Return them."""
+        """Evict random peers from the catalog until ``signed`` fits, and return the evicted peers.
+
+        Peers in `keep`, and peers for which `has_badge` is true, are never evicted.
+        """
         others = [p for p in self._entries if p not in keep and p != signed.entry.peer]
         removed: list[PeerId] = []
         while others and not self._has_room(signed):
@@ -229,7 +232,10 @@ class PeerTable:
         return [self.local.raw, *(self._entries[p].raw for p in peers if p in self._entries)]
 
     def iter_raws(self) -> Iterator[bytes]:
-        """Like `raws`, but look each entry up in its turn, so that a slow reader keeps no old ones."""
+        """Yield the encoded entries, like `raws`, but look each entry up only when it is needed.
+
+        A slow reader therefore keeps no outdated entries in memory.
+        """
         yield self.local.raw
         yield from (signed.raw for signed in map(self.get, list(self._entries)) if signed)
 

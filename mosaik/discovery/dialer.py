@@ -5,7 +5,7 @@ are dialled regardless of that number, because they reconnect a network whose pa
 other:
 
 * Bootstrap addresses.
-* Members of this node's groups that are missing from the catalog (see `AddressBook`), and likewise the
+* Members of this node's groups that are missing from the catalog (see `AddressBook`), and also the
   nodes that mDNS has found.
 * Bootstrap host names at which one node has already answered. They may resolve to more nodes, so
   they are periodically dialled for a peer that is not in the catalog.
@@ -81,7 +81,7 @@ class BootstrapStatus(NamedTuple):
 class _Target(NamedTuple):
     """A peer or address to dial.
 
-    One that ``is_required`` is dialled even if the node has enough neighbours. With ``unknown_only``,
+    A target with ``is_required`` is dialled even if the node has enough neighbours. With ``unknown_only``,
     only a peer missing from the catalog is accepted.
     """
 

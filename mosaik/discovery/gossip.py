@@ -198,7 +198,10 @@ class Gossip:
         neighbour.clear_work()
 
     def _limit_work(self) -> None:
-        """Discard the longest queues, those of closed links first, until the rest is within the limits."""
+        """Discard queues of received gossip until the remaining queues are within the limits.
+
+        The queues of closed links go first, and then the longest queues.
+        """
         while (
             sum(each.work_size for each in self._work) > self._max_work
             or sum(each.link.closed for each in self._work) > self._config.max_neighbours

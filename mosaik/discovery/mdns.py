@@ -99,7 +99,7 @@ class Mdns:
     ) -> None:
         """Announce ``me``, if given, and call ``on_change`` on this event loop when `hints` changes.
 
-        The thread calls ``addresses`` for those of the node.
+        The thread calls ``addresses`` to get the node's addresses.
         Call `stop` or `close` afterwards, also if this raises `NetworkError`.
         """
         if has_gevent():  # The thread would be a greenlet, inside the caller's event loop.
@@ -230,7 +230,10 @@ class Mdns:
         )
 
     def record(self, name: str, text: Mapping[str, str | None]) -> None:
-        """Replace the hint of an announcement. One that is withdrawn or malformed leaves none."""
+        """Store the peer id and addresses of an mDNS announcement, replacing those from the same name.
+
+        An announcement that is withdrawn or malformed only removes the previous values.
+        """
         self._by_name.pop(name, None)
         with suppress(ValueError, ConfigError):
             listed = filter(None, (text.get(f"a{n}") for n in range(_MAX_ADDRESSES)))

@@ -127,7 +127,7 @@ def _sorted_array(items: Any, encode: _Encode, adapt: _Adapt) -> Any:
 
 
 def _sorted_attrs(value: Any, encode: _Encode, adapt: _Adapt) -> dict[str, Any]:
-    """Return the fields as a dict, because msgspec would drop the private ones."""
+    """Return an attrs object's fields as a dict, because msgspec would drop its private fields."""
     held = {each.name: getattr(value, each.name) for each in value.__attrs_attrs__}
     return {
         name: _sorted_copy(it, encode, adapt)

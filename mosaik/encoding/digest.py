@@ -57,7 +57,7 @@ class Digest(bytes):
         return bytes.__new__(cls, os.urandom(DIGEST_SIZE))
 
     def derive(self, other: str | bytes) -> Self:
-        """Return the identifier of `other` within this one: `BLAKE3(self ‖ other)`."""
+        """Derive a new identifier from this identifier and `other`, as `BLAKE3(self ‖ other)`."""
         return type(self).hash(self, other.encode() if isinstance(other, str) else other)
 
     @property

@@ -25,7 +25,7 @@ from msgspec import NODEFAULT
 
 from mosaik.errors import ConfigError
 
-#: That of a model comes first, because a failing `hasattr` is slow on one.
+#: The attribute of a Pydantic model comes first, because a failing `hasattr` is slow on a model.
 _OBJECT_ATTRIBUTES: Final = ("__pydantic_fields_set__", "__dataclass_fields__", "__attrs_attrs__")
 _RECORD_ATTRIBUTES: Final = (*_OBJECT_ATTRIBUTES, "__struct_fields__", "__total__", "_fields")
 #: The slots of a Pydantic model.
@@ -125,7 +125,7 @@ class StoredAs:
 
 
 class CopiedDefault(partial[Any]):
-    """The factory that stands for a plain default which is mutable. It returns a copy of that."""
+    """A default factory that stands for a mutable default value, and returns a copy of that value."""
 
 
 class RecordField(NamedTuple):
@@ -208,7 +208,7 @@ def stored_member_name(member: Enum) -> str:
 
 
 def renamed_member(name: str, renamed: Mapping[str, str]) -> str:
-    """Translate the name of an enum's member. That of a combination of flags is "A|B"."""
+    """Translate the name of an enum's member. A combination of flags has a name such as "A|B"."""
     return name and "|".join(renamed.get(each, each) for each in name.split("|"))
 
 
@@ -342,7 +342,7 @@ def _model_fields(cls: Any) -> Iterator[RecordField]:
 
 @lru_cache(maxsize=1024)
 def private_fields_of(cls: Any) -> tuple[RecordField, ...]:
-    """Return those private attributes of a model that have a default. Other classes have none."""
+    """Return a Pydantic model's private attributes that have a default. Other classes have none."""
     fields: list[RecordField] = []
     for name, private in cls.__private_attributes__.items() if is_model(cls) else ():
         if private.default_factory is not None:

@@ -181,7 +181,7 @@ def _require_no_collision(cls: Any, extra: Iterable[str]) -> None:
 
 
 def encode_untyped(value: Any, write: Callable[[Any], bytes]) -> bytes:
-    """Do `encode_canonical` with the stored names, for a value whose type is not declared."""
+    """Encode a value of undeclared type like `encode_canonical`, but with its fields' stored names."""
 
     def as_stored(part: Any) -> Any:
         cls = part.__class__

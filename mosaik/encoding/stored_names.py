@@ -90,7 +90,10 @@ def describe_collision(cls: Any, name: str) -> str:
 
 @lru_cache(maxsize=1024)
 def stored_keys(cls: Any) -> Mapping[str, str]:
-    """Do `stored_names` for the keys of a record in a call or an event, which a struct may respell."""
+    """Return the stored names of a record's renamed fields, as the keys of a call or an event.
+
+    The result differs from `stored_names` for a msgspec struct that changes the spelling of its keys.
+    """
     renamed = stored_names(cls) if is_record(cls) else dict[str, str]()
     if not renamed or not issubclass(cls, msgspec.Struct):
         return renamed

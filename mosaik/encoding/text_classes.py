@@ -44,7 +44,7 @@ def is_secret(cls: Any) -> bool:
 
 
 def is_text_class(cls: Any) -> bool:
-    """Return True if a class is encoded as its text. One that is registered keeps its own bytes."""
+    """Return True if a class is encoded as text. A class with a registered converter is not."""
     return cls not in CONVERTERS and has_text(cls)
 
 
@@ -66,7 +66,7 @@ def text_classes_of(declared: Any) -> tuple[Any, ...]:
 
 
 def to_text(value: Any) -> str:
-    """Return the text of a value. That of a secret is not masked."""
+    """Return the text form of a value. A secret is returned in full, without masking."""
     if not is_secret(value.__class__):
         return str(value)
     secret = value.get_secret_value()

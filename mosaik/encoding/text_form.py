@@ -73,7 +73,10 @@ class _Member(NamedTuple):
 
     @property
     def label(self) -> str:
-        """The start of its texts in a union. That of a secret starts as every secret does."""
+        """The prefix that identifies this class when its text form is a member of a union.
+
+        For a secret class, the prefix starts with `SECRET_LABEL`.
+        """
         name = self.cls.__dict__.get("__tag__", self.cls.__name__)
         return f"{SECRET_LABEL}@{name}:" if is_secret(self.cls) else f"@{name}:"
 
@@ -134,7 +137,7 @@ class TextForm:
         return f"text({' '.join(sorted(each.describe() for each in self._members))})"
 
     def outline(self) -> str:
-        """Do `describe` without the values of enums and literals, which may come and go."""
+        """Describe the type like `describe`, but omit the values of enums and literals, which may change."""
         members = sorted(each.describe(with_values=False) for each in self._members)
         return f"text({' '.join(members)})"
 
@@ -147,7 +150,7 @@ class TextForm:
         return {each.cls: each.label for each in self._members if issubclass(each.cls, Enum)}
 
     def write(self, value: Any, clock: ClockWriter = write_clock) -> Any:
-        """Return what msgspec encodes for a value of one of `classes`, or for a text of one."""
+        """Return what msgspec should encode for an instance of one of `classes`, or for its text."""
         if self._is_clock and value.__class__ is not str:
             return clock(value) if is_changed_by_msgspec(value) else value
         if (member := self._by_class.get(value.__class__)) is None:

@@ -55,7 +55,7 @@ class UnknownFields:
     """The search for unknown fields in the values of one type.
 
     Fields with a `Since` after ``version`` count as unknown. `are_possible` is False if the decoder itself
-    refuses every unknown field. `renamer` is that of the type, if it has one.
+    refuses every unknown field. `renamer` is the type's `Renamer`, if the type has one.
     """
 
     def __init__(
@@ -85,7 +85,7 @@ class UnknownFields:
         return self._fields[id(part)]
 
     def check(self, value: object, encoded: Any) -> None:
-        """Do `search` for the encoding of a value. Except for the first call, it costs much less."""
+        """Check an encoded value for unknown fields, like `search`, but much faster after the first call."""
         if type(value) in self._closed:
             return
         if self._to_code is not None:
@@ -96,7 +96,7 @@ class UnknownFields:
             self.search(encoded)
 
     def check_all(self, values: Sequence[object], encoded: Sequence[bytes]) -> None:
-        """Do `check` for many values, usually without a Python loop."""
+        """Check many encoded values for unknown fields, like `check`, but usually without a Python loop."""
         if self._closed.issuperset(map(type, values)):
             return
         try:
@@ -118,7 +118,10 @@ class UnknownFields:
             return self.search
 
     def _skeleton(self, part: inspect.Type, made: dict[int, Any], *, is_key: bool = False) -> Any:
-        """Return the skeleton of a part. `made` holds those of the records so far, by their ids."""
+        """Return the skeleton of a part of a type.
+
+        `made` holds the skeletons of the records so far, by id.
+        """
         if id(part) not in self._relevant and not is_key:  # A key needs a hash, which `Raw` lacks.
             return Raw
         members = [*members_of(part)]

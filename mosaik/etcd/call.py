@@ -60,7 +60,10 @@ class CallBudget:
                     self._slice_ends = perf_counter() + _SLICE
 
     def enforce(self) -> None:
-        """End the largest calls until the rest fit, those of strangers first."""
+        """Abort the open calls that hold the most memory, until the remaining calls fit the limit.
+
+        Calls of clients that have not authenticated are aborted first.
+        """
         while self.held > MAX_HELD_BYTES:
             text = (
                 f"mosaik: the open calls hold more than {MAX_HELD_BYTES >> 20} MiB, and this one holds "
@@ -71,7 +74,7 @@ class CallBudget:
 
 
 class Call(ABC):
-    """One call of a method.
+    """A client's call of a method of etcd's protocol.
 
     Attributes:
         token: What the client has sent as its token, if anything.

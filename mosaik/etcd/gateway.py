@@ -44,7 +44,7 @@ _VERSIONS: Final = {
 _FOREIGN_HOST: Final = StatusError(
     Code.PERMISSION_DENIED, "mosaik: use localhost or an IP address as the Host"
 )
-#: It must not be JSON: a client of the v2 API would take that for a key that does not exist.
+#: This body must not be JSON: a client of the v2 API would take JSON for a key that does not exist.
 _NOT_FOUND: Final = b"404 page not found: mosaik serves only etcd's v3 API, under /v3/\n"
 #: A target in absolute form has a host, which replaces the Host header (RFC 9112 §3.2.2).
 _ABSOLUTE: Final = re.compile(rb"https?://([^/]*)(.*)", re.IGNORECASE)

@@ -168,7 +168,7 @@ class Source:
             limit = min(limit * _PAGE_BYTES // reply.ByteSize() + 1, limit * 4, _MAX_PAGE_KEYS)
 
     async def leases(self, ids: Sequence[int]) -> tuple[ImportedLease, ...]:
-        """Return those of these leases that still exist."""
+        """Return the leases with these ids that still exist in the source etcd."""
         calls = (self._call(METHODS["LeaseTimeToLive"], ID=id) for id in ids)
         # etcd rounds the remaining seconds down, and a lease must never end early.
         return tuple(

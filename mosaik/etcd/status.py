@@ -111,7 +111,7 @@ def rejection(reason: str) -> StatusError:
 
 
 def status_of(error: Exception) -> StatusError:
-    """Translate an exception. One that is not expected is a bug, and becomes INTERNAL."""
+    """Translate an exception into a gRPC status. An unexpected exception is a bug, and becomes INTERNAL."""
     match error:
         case StatusError():
             return error

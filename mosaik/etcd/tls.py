@@ -14,7 +14,11 @@ from mosaik.replica.telemetry.expiries import ExpiryReport, expiry
 
 
 class Tls(NamedTuple):
-    """One loading of the files. ``stamp`` changes with them. ``is_in_date`` is about the port's own."""
+    """The etcd port's TLS files, as loaded at one time.
+
+    ``stamp`` changes when the files change. ``is_in_date`` says whether the port's own certificate is
+    within its period of validity.
+    """
 
     context: ssl.SSLContext
     expiries: tuple[ExpiryReport, ...]

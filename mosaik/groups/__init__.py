@@ -11,10 +11,11 @@ async with network.groups().with_key(key).with_state_machine(Counter()).join() a
 ```
 
 `Groups` and the builder stages join a group. `Group` is the handle for commands, queries and
-membership changes. `When` waits for changes of state. `Tasks` and `Timers` administer those of a `Machine`.
+membership changes. `When` waits for changes of state. `Tasks` and `Timers` administer the tasks and timers
+of a `Machine`.
 
-This package has only what an application holds. `mosaik.replica` runs a group, and `mosaik.services`
-watches, serves and operates it.
+This package has only the objects that an application uses. `mosaik.replica` runs a group, and
+`mosaik.services` watches, serves and operates it.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -4,17 +4,17 @@ Theory of operation
 -------------------
 Each *row* is a command in the handle's session, which keeps the order and applies it once, also
 through a failover. Rows are sent in *rounds*, and a round is read only when the previous one has all its
-outcomes. So one round is all that is in memory, all that another caller can wait behind, and all that can be
-in doubt.
+outcomes. So at most one round is in memory, delays another caller, or has an unknown outcome.
 
 **Packs.** For a `Machine`, a round is first sent as one command, a `Pack`. Its result is how many of the
 first rows have succeeded; see `mosaik.machines.machine.evaluation.packs`. Only then are the other rows sent
-one by one, so they cannot overtake it, and each gets its own error. A pack whose outcome is unknown is never
-followed by its rows. After each pack that applies less than half of its rows, twice as many rounds go
-unpacked, so rows that do not suit a pack cost little more than without one.
+one by one, so they cannot overtake the pack, and each gets its own error. A pack whose outcome is unknown
+is never followed by its rows. After each pack that applies less than half of its rows, twice as many rounds
+go unpacked, so rows that do not suit a pack cost little more than without one.
 
-**The size of a round** starts at one row, and follows the time that the last one took. The time that even
-one row needs is allowed on top, or a distant leader would get its rows one by one.
+**The size of a round** starts at one row, and adapts to the time that the last round took. The latency that
+even a single row has is allowed in addition, because otherwise a distant leader would get the rows one by
+one.
 
 **Stopping.** A row that cannot be read or encoded ends its round early, so exactly the rows before it are
 applied. A rejection is known only when the rest of its round is in the log, and that rest is applied.
@@ -103,7 +103,7 @@ class _Round:
 
 
 class ImportTarget(NamedTuple):
-    """What an import needs of a handle.
+    """The operations that `Import` needs from a `Group` or a `Client`.
 
     ``submit`` takes a command, its result of ``encode``, a timeout, and the rows that the command stands for.
     ``can_pack`` tells whether that command may be a `Pack`.
@@ -115,7 +115,7 @@ class ImportTarget(NamedTuple):
 
 
 class Import:
-    """One call of ``execute_each``."""
+    """The state of one call of ``execute_each``, which submits many commands (rows) in rounds."""
 
     def __init__(
         self,
@@ -158,7 +158,10 @@ class Import:
         return self._total()
 
     def run_blocking(self, commands: Iterable[Any], send: Callable[[], None]) -> int:
-        """Do `run` on another thread. ``send`` runs `send` on the event loop, and waits for it."""
+        """Apply all rows as `run` does, from a thread other than the event loop's.
+
+        The argument ``send`` must run the method `send` on the event loop, and wait for it.
+        """
         rows = iter(commands)
         with self._reporting():
             while not self._has_ended:
@@ -194,7 +197,7 @@ class Import:
         return len(current.rows) < self._round_rows and current.size < _MAX_ROUND_BYTES
 
     async def send(self) -> None:
-        """Submit the round, and store its outcomes."""
+        """Submit the commands of the current round, and store their outcomes."""
         current = self._round
         clock = asyncio.get_running_loop().time
         started = clock()
@@ -311,7 +314,11 @@ class Import:
 def describe_outcome(
     skip: int, failed: Collection[int], in_doubt: Sequence[int], option: str
 ) -> str:
-    """Say what the attributes of `ImportStopped` mean. ``option`` precedes the number of rows to skip."""
+    """Return a text that says which rows of a stopped import were applied, and how to continue.
+
+    ``skip``, ``failed`` and ``in_doubt`` are the attributes of `ImportStopped`. ``option`` is the text that
+    precedes the number of rows to skip.
+    """
     left_out = [number for number in failed if number < skip]
     exceptions = sorted([*left_out, *(number for number in in_doubt if number < skip)])
     done = f"Done: {_name_range(1, skip) if skip else 'no row'}"

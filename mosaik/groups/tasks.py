@@ -17,7 +17,7 @@ from mosaik.services.server.operations import (
 
 
 class Tasks:
-    """The tasks of a `Machine`. `Group.tasks` and `Operator.tasks` return it.
+    """The tasks of a `Machine`. `Group.tasks` and `Operator.tasks` return this object.
 
     ```python
     for task in await group.tasks.list(function="charge", state="failed"):
@@ -30,7 +30,8 @@ class Tasks:
 
     * `ConfigError`: an argument is invalid, or the state machine is not a `Machine`.
     * `QueryOffline`: no quorum confirmed the state within ``query_timeout``. Nothing was changed.
-    * The errors of `Group.execute` for a change, and those of `Operator` if that sends the request.
+    * The errors of `Group.execute`, if the method changes something.
+    * The errors that `Operator` lists, if this object came from an `Operator`.
     """
 
     def __init__(self, perform: Perform) -> None:
@@ -54,7 +55,7 @@ class Tasks:
             state: A `TaskReport.state`, such as ``"failed"``.
             key: The key that was passed to `Task.using`.
             limit: The most tasks to return, up to 1,000. `GroupReport.tasks` counts them all.
-            after: For the next page, the `TaskReport.cursor` of the last task of this one.
+            after: For the next page, the `TaskReport.cursor` of the last task of the previous page.
         """
         wanted = check_filter(TaskFilter(function, state, key, id, after))
         return await self._perform(ListTasks(check_limit(limit), wanted), list[TaskReport])
@@ -62,13 +63,14 @@ class Tasks:
     async def cancel(
         self, *, id: str | None = None, function: str | None = None, state: str | None = None
     ) -> int:
-        """Remove the pending and failed tasks that match all arguments. Pass at least one.
+        """Remove the pending and failed tasks that match all arguments. Pass at least one argument.
 
-        A running task is asked to stop, as by `Task.cancel`. A periodic one goes on with its next period.
+        A running task is asked to stop, as by `Task.cancel`. A periodic task runs again in its next period.
 
         The tasks are selected first, and cancelled in one or more log entries. So after an error, some
         may have been cancelled. A selected task is cancelled even if it has started meanwhile; `pause`
-        prevents that start. Only ``state="failed"`` spares a task that has left its state.
+        prevents that start. Only with ``state="failed"`` is a selected task spared if its state has changed
+        meanwhile.
 
         Args:
             id: The result of `Task.enqueue`, or a `TaskReport.id`.
@@ -87,10 +89,10 @@ class Tasks:
     async def retry(
         self, *, id: str | None = None, function: str | None = None, state: str | None = None
     ) -> int:
-        """Give the failed tasks that match all arguments their attempts again. Pass at least one.
+        """Run the failed tasks that match all arguments again, with new attempts. Pass at least one argument.
 
-        Each keeps its id, and goes to the end of its queue. Many tasks take several log entries, so after
-        an error some may have been retried.
+        Each task keeps its id, and goes to the end of its queue. Many tasks take several log entries, so
+        after an error some may have been retried.
 
         Args:
             id: The result of `Task.enqueue`, or a `TaskReport.id`.
@@ -107,13 +109,15 @@ class Tasks:
         return await self._perform(RetryTasks(wanted), int)
 
     async def pause(self, function: str) -> bool:
-        """Start no task of a function until `resume`. Runs go on, and commands can still enqueue.
+        """Keep the tasks of a function from starting until `resume` is called.
+
+        Tasks that are already running continue, and commands can still enqueue tasks.
 
         Args:
             function: The function's name.
 
         Returns:
-            False if it was paused already.
+            True if the function is now paused, or False if it was paused already.
 
         Raises:
             ConfigError: The machine has no such function.
@@ -121,13 +125,13 @@ class Tasks:
         return await self._perform(PauseTasks(check_function(function)), bool)
 
     async def resume(self, function: str) -> bool:
-        """End the pause of a function, whatever has caused it; see `TaskFunctionReport.paused`.
+        """Let a paused function's tasks start again, whatever paused it; see `TaskFunctionReport.paused`.
 
         Args:
             function: The function's name.
 
         Returns:
-            False if it was not paused.
+            True if the function was resumed, or False if it was not paused.
 
         Raises:
             ConfigError: The machine has no such function.
@@ -137,10 +141,11 @@ class Tasks:
     async def release(self) -> bool:
         """Let tasks run after a restore or a forced recovery.
 
-        Such a cluster holds all tasks, also new ones: they may have run before, or it may be a copy for
-        testing. First `cancel` those that must not run. This does not end ``safe_mode``.
+        A restored or recovered cluster starts no task, not even a new one, because the tasks may have run
+        before, or the cluster may be a copy for testing. First `cancel` the tasks that must not run. This
+        does not end ``safe_mode``.
 
         Returns:
-            False if the tasks were not held.
+            True if the tasks were released, or False if they were not held.
         """
         return await self._perform(ReleaseTasks(), bool)

@@ -8,7 +8,7 @@ from mosaik.services.server.operations import CancelTimer, ListTimers, Perform, 
 
 
 class Timers:
-    """The timers and backfills of a `Machine`. `Group.timers` and `Operator.timers` return it.
+    """The timers and backfills of a `Machine`. `Group.timers` and `Operator.timers` return this object.
 
     Each method needs a quorum, runs no code of the application, and raises the errors of `Tasks`.
     """
@@ -45,6 +45,6 @@ class Timers:
             key: The key that was passed to `Machine.schedule` or `MachineContext.start`.
 
         Returns:
-            True if it is due now, or False if no failed timer has this key.
+            True if the timer is due now, or False if no failed timer has this key.
         """
         return await self._perform(RetryTimer(check_key(key)), bool)

@@ -61,7 +61,7 @@ class CommittedWatcher(_Watcher[Index]):
             The applied index, which may be higher than ``position``.
 
         Raises:
-            ClusterLost: The cluster was lost first. An index means nothing in the next one.
+            ClusterLost: The cluster lost its log first. The index has no meaning in a new cluster.
         """
         target = position.end if isinstance(position, IndexRange) else position
         return self._reaches(lambda index: index >= target)
@@ -83,7 +83,7 @@ class LogWatcher(_Watcher[Cursor]):
             The position of the last entry, which may be beyond ``position``.
 
         Raises:
-            ClusterLost: The cluster was lost first.
+            ClusterLost: The cluster lost its log first.
         """
         if isinstance(position, Cursor):
             return self._reaches(lambda last: last >= position)
@@ -120,7 +120,8 @@ class When:
     def leader_changed(self) -> Pending[PeerId]:
         """Wait for a leader other than the one at the time of the call, and return its id.
 
-        The loss of a leader is no such change. To act only while this node leads, use `Group.while_leader`.
+        Losing the leader does not end the wait; only a new leader does. To act only while this node leads,
+        use `Group.while_leader`.
         """
         before = self._state.leader.value
         return _not_none(self._state.leader.until(lambda now: now is not None and now != before))
@@ -151,7 +152,7 @@ class When:
         return self._state.online.until(lambda online: not online)
 
     def voter(self) -> Pending[bool]:
-        """Wait until this node is a voter in the committed configuration. An observer never is."""
+        """Wait until this node is a voter in the committed configuration. An observer never becomes one."""
         return self._state.voter.until(bool)
 
     def quorum_lost(self) -> Pending[bool]:
@@ -163,7 +164,10 @@ class When:
         return self._state.quorum_lost.until(lambda lost: not lost)
 
     def machine_version(self, version: int) -> Pending[int]:
-        """Wait until this machine version or a later one is in force here, and return it."""
+        """Wait until this node has put ``version`` of the machine, or a later version, in force.
+
+        Return the version that is in force.
+        """
         return self._state.machine_version.until(lambda in_force: in_force >= version)
 
     def committed(self) -> CommittedWatcher:

@@ -211,7 +211,10 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
         return default_internals(self)._replace(apply_plain=self._insert_all if is_plain else None)
 
     def _insert_all(self, commands: Iterable[MapCommand[K, V]]) -> list[V | None]:
-        """Apply the first commands, as long as they are inserts. Keys and values must be `_PLAIN`."""
+        """Apply the leading inserts among ``commands``, and return their results.
+
+        This fast path is valid only if the types of the keys and values are in `_PLAIN`.
+        """
         put = self._items.put
         results: list[V | None] = []
         for command in commands:
@@ -237,9 +240,10 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
                 return count
 
     def _require_storable(self, key: K, value: V) -> None:
-        """Reject what no snapshot or result could hold, such as a time before year 1 in UTC.
+        """Raise `InvalidRequest` for a key or value that cannot be encoded again, like a time before year 1.
 
-        Only a client that bypasses its own checks sends that.
+        No snapshot or result could hold such a value. Only a client that bypasses its own checks
+        sends it.
         """
         try:
             _copy(self._key_codec, key)

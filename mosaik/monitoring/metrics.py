@@ -1,7 +1,7 @@
 """The Prometheus metrics of a node. This module needs the ``metrics`` extra.
 
 The metrics are a rendering of `NodeStatus`, computed when they are collected. A scrape sends nothing
-to other members.
+to other members. `make docs` writes the help texts into docs/reference/metrics.md.
 
 A node may run a thousand groups, so the number of series is bounded. Most counters and histograms are
 sums over all groups. Series with a ``group`` label are exported for a limited number of groups.
@@ -60,15 +60,15 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
         lambda group: group.has_quorum,
     ),
     "online": ("1 if this node has a leader and has caught up.", lambda group: group.online),
-    "term": ("The current term.", lambda group: group.term),
+    "term": ("The current Raft term.", lambda group: group.term),
     "last_index": ("The index of the last entry in the log.", lambda group: group.last_index),
     "commit_index": ("The highest index known to be committed.", lambda group: group.commit_index),
     "applied_index": ("The index of the last applied entry.", lambda group: group.applied),
     "apply_lag_seconds": (
-        "For how long the oldest unapplied entry has been committed and stored on this node.",
+        "How long the oldest entry that is committed and stored here has waited to be applied.",
         lambda group: group.apply_lag_seconds,
     ),
-    "machine_version": ("The machine version in force.", lambda group: group.machine_version),
+    "machine_version": ("The machine's active version.", lambda group: group.machine_version),
     "log_entries": (
         "Entries in the log that are not pruned.",
         lambda group: group.log.last_index - group.log.pruned_index if group.log else None,
@@ -82,7 +82,7 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
         lambda group: group.bytes_since_snapshot,
     ),
     "snapshot_index": (
-        "The last index of the newest snapshot, or 0.",
+        "The index of the last entry that the newest snapshot covers, or 0.",
         lambda group: group.snapshot.index if group.snapshot else 0,
     ),
     "snapshot_size_bytes": (
@@ -96,43 +96,49 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "bonds": ("Connections to other members.", lambda group: len(group.bonds)),
     "clients": ("Clients connected to this node.", lambda group: group.clients),
     "watchers": ("Watch requests waiting on this node.", lambda group: group.watchers),
-    "leases": ("Leases of a KeyValue machine.", lambda group: group.leases),
-    "state_bytes": ("Size of a KeyValue store.", lambda group: group.state_bytes),
-    "quota_bytes": ("Size from which it refuses to grow.", lambda group: group.quota_bytes),
+    "leases": ("Leases in a KeyValue store.", lambda group: group.leases),
+    "state_bytes": ("The size of a KeyValue store.", lambda group: group.state_bytes),
+    "quota_bytes": ("A KeyValue store's quota, or 0.", lambda group: group.quota_bytes),
     "row_memory_bytes": ("Memory of a Machine's rows.", lambda group: group.row_memory_bytes),
-    "page_file_bytes": ("Size of its page file, or 0.", lambda group: group.page_file_bytes or 0),
+    "page_file_bytes": ("The page file's size, or 0.", lambda group: group.page_file_bytes or 0),
     "idempotency_keys": ("Idempotency keys remembered.", lambda group: group.idempotency_keys),
     "max_idempotency_keys": (
-        "Number from which new ones are refused.",
+        "The most idempotency keys that the group can remember.",
         lambda group: group.settings.get("max_idempotency_keys"),
     ),
     "idempotency_result_bytes": (
-        "Size of their compressed results.",
+        "The compressed size of the results that this node keeps for idempotency keys.",
         lambda group: group.idempotency_result_bytes,
     ),
     "idempotency_result_budget_bytes": (
-        "Size from which the oldest results are dropped.",
+        "The size from which this node drops the oldest results of idempotency keys.",
         lambda group: group.idempotency_result_budget_bytes,
     ),
     "tasks_held": (
-        "1 while tasks are held after a restore.",
+        "1 while no task may start because the cluster was restored or recovered.",
         lambda group: group.tasks.held if group.tasks else None,
     ),
     "tasks_overdue_seconds": (
-        "The longest wait of a due task that is next in line.",
+        "The longest time that a task has waited while it was due and next in its queue.",
         lambda group: group.tasks.overdue_seconds if group.tasks else None,
     ),
     "tasks_bytes": (
-        "The size of the pending and failed tasks.",
+        "The size of the pending and failed tasks, which counts towards their limit.",
         lambda group: group.tasks.size if group.tasks else None,
     ),
 }
 
-#: The gauges of a continuous backup, in the same form.
+#: The gauges of a continuous backup: their help and their value.
 _BACKUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[BackupReport], float]]]] = {
-    "lag_seconds": ("The age of the oldest entry that the backup lacks, or 0.", lambda it: it.lag),
+    "lag_seconds": (
+        "The age of the oldest applied entry that the backup lacks, or 0.",
+        lambda it: it.lag,
+    ),
     "recovery_index": ("The newest restorable index, or 0.", lambda it: it.recovery_index or 0),
-    "recovery_timestamp_seconds": ("Its log time, or 0.", lambda it: it.recovery_time or 0),
+    "recovery_timestamp_seconds": (
+        "The log time of the newest restorable state, or 0.",
+        lambda it: it.recovery_time or 0,
+    ),
     "oldest_timestamp_seconds": (
         "The log time from which every later point is restorable, or 0.",
         lambda it: it.ranges[-1].first_time if it.ranges else 0,
@@ -141,22 +147,22 @@ _BACKUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[BackupReport], float]]]]
 
 #: The gauges of memory and disks: their help, the kinds of resource that they show, and the field.
 _RESOURCE_GAUGES: Final = {
-    "memory_limit_bytes": ("The memory limit with the least left.", {"memory"}, "size"),
-    "memory_available_bytes": ("What is left of it.", {"memory"}, "available"),
-    "memory_snapshot_bytes": ("What snapshots may need of that.", {"memory"}, "snapshot_room"),
+    "memory_limit_bytes": ("The memory limit closest to being reached.", {"memory"}, "size"),
+    "memory_available_bytes": ("Memory left under the limit.", {"memory"}, "available"),
+    "memory_snapshot_bytes": ("Memory that snapshots may need.", {"memory"}, "snapshot_room"),
     "disk_size_bytes": ("The size of a volume or an LMDB map.", {"disk", "map"}, "size"),
-    "disk_available_bytes": ("What is left of it.", {"disk", "map"}, "available"),
-    "disk_snapshot_bytes": ("What snapshots may need of that.", {"disk", "map"}, "snapshot_room"),
-    "disk_inodes": ("The inodes of a volume.", {"inodes"}, "size"),
-    "disk_inodes_available": ("Those that are left.", {"inodes"}, "available"),
+    "disk_available_bytes": ("The free space of a volume or map.", {"disk", "map"}, "available"),
+    "disk_snapshot_bytes": ("Space that snapshots may need.", {"disk", "map"}, "snapshot_room"),
+    "disk_inodes": ("The number of files that a volume can hold, if limited.", {"inodes"}, "size"),
+    "disk_inodes_available": ("The free inodes of a volume.", {"inodes"}, "available"),
 }
 
 #: The counters without labels, by the name of their field in the node's activity.
 _COUNTERS: Final = {
-    "entries_applied": "Log entries applied.",
-    "commands_failed": "Commands that raised an exception.",
-    "queries_witnessed": "Strong queries that a worker's witness confirmed without a round.",
-    "elections": "Terms in which this node was a candidate.",
+    "entries_applied": "Log entries applied, including those that are replayed at a start.",
+    "commands_failed": "Commands of a Machine that failed with CommandFailed while this node led.",
+    "queries_witnessed": "Strong queries that this node, as the leader, served as witness reads.",
+    "elections": "Terms in which this node was a candidate. Pre-votes do not count.",
     "leader_changes": "Times that this node learned of a leader.",
     "store_failures": "Failures after which a store was reopened.",
     "snapshots_taken": "Snapshots taken.",
@@ -166,7 +172,7 @@ _COUNTERS: Final = {
 
 _HISTOGRAMS: Final[Mapping[str, tuple[str, Callable[[NodeStatus], Histogram]]]] = {
     "commit_duration": (
-        "Time from appending a batch to committing it, on the leader.",
+        "Time from appending a batch of entries to committing it. Only a leader measures it.",
         lambda node: node.activity.commit_latency,
     ),
     "sync_duration": (
@@ -174,11 +180,11 @@ _HISTOGRAMS: Final[Mapping[str, tuple[str, Callable[[NodeStatus], Histogram]]]] 
         lambda node: node.activity.sync_latency,
     ),
     "apply_duration": (
-        "Time from a batch being committed and durable until it is applied.",
+        "Time from a batch of entries being committed and durable here until it is applied.",
         lambda node: node.activity.apply_latency,
     ),
     "event_loop_delay": (
-        "Lateness of a timer that is due ten times per second.",
+        "How late the event loop runs a timer that is due ten times per second.",
         lambda node: node.loop_delay,
     ),
 }
@@ -186,10 +192,10 @@ _HISTOGRAMS: Final[Mapping[str, tuple[str, Callable[[NodeStatus], Histogram]]]] 
 #: The metrics of streams: their help and their value. Those that end in ``_total`` are counters.
 _STREAM_METRICS: Final[Mapping[str, tuple[str, Callable[[StreamStats], float]]]] = {
     "items_total": ("Items that the application sent or took.", lambda it: it.items),
-    "bytes_total": ("The encoded size of those items.", lambda it: it.size),
-    "missed_items_total": ("Items in gaps, over all channels.", lambda it: it.missed),
+    "bytes_total": ("Encoded bytes that the application sent or took.", lambda it: it.size),
+    "missed_items_total": ("Items lost in gaps, over all channels.", lambda it: it.missed),
     "channel_errors_total": ("Channels that were refused or failed.", lambda it: it.errors),
-    "buffered_bytes": ("Bytes in the buffer.", lambda it: it.buffered),
+    "buffered_bytes": ("Bytes in the stream's buffer.", lambda it: it.buffered),
     "channels": ("Connected channels.", lambda it: sum(each.is_connected for each in it.channels)),
 }
 
@@ -245,7 +251,7 @@ def _node_gauges(status: NodeStatus, omitted: int) -> Iterator[Metric]:
     labels = ("peer", "network", "version")
     yield _gauge("node_info", "Always 1. The labels identify the node.", labels, [(identity, 1)])
     yield _gauge("groups", "Groups on this node.", (), [((), len(status.groups))])
-    yield _gauge("groups_omitted", "Groups without series of their own.", (), [((), omitted)])
+    yield _gauge("groups_omitted", "Groups that get no series of their own.", (), [((), omitted)])
     yield _gauge("discovery_peers", "Other nodes discovered.", (), [((), status.known_peers)])
     found = Counter(each.code for each in status.problems)
     for group in status.groups:
@@ -277,7 +283,12 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
     )
     reasons = ("expired", "foreign", "insufficient", "revoked")
     denied = {reason: getattr(counters, f"denied_{reason}") for reason in reasons}
-    yield _counter("clients_denied", "Clients and requests that were refused.", "reason", denied)
+    yield _counter(
+        "clients_denied",
+        "Client connections and requests that were refused because of their credential.",
+        "reason",
+        denied,
+    )
     yield _counter(
         "snapshot_transfer_bytes",
         "Bytes of snapshots exchanged with other members.",
@@ -285,7 +296,10 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
         {"download": counters.snapshot_bytes_received, "upload": counters.snapshot_bytes_sent},
     )
     yield _counter(
-        "bonds_refused", "Bonds refused or ended, by close code.", "reason", status.refused
+        "bonds_refused",
+        "Bonds with members that were refused or ended, by close code.",
+        "reason",
+        status.refused,
     )
 
 
@@ -311,7 +325,7 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
     )
     yield _gauge(
         "group_role",
-        "1 for this node's role in the current term, 0 for the others.",
+        "1 for this node's role (follower, pre-candidate, candidate or leader), 0 for the others.",
         ("group", "role"),
         [((name, role), each.role == role) for name, each in groups for role in _ROLES],
     )
@@ -320,7 +334,7 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
         yield _gauge(f"group_{metric}", help_text, ("group",), values)
     yield _gauge(
         "group_members",
-        "Members of the latest configuration.",
+        "Voters and learners in the latest configuration.",
         ("group", "role"),
         [
             ((name, role), sum(member.role == role for member in each.members))
@@ -330,7 +344,7 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
     )
     yield _gauge(
         "group_expiry_seconds",
-        "Time until the first end date of this kind on this node.",
+        "Time until this node's ticket, or the first credential or certificate, expires.",
         ("group", "kind"),
         [
             ((name, kind), _time_left(each, kind))
@@ -340,7 +354,7 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
     )
     yield _gauge(
         "group_tasks",
-        "Tasks of a Machine.",
+        "Tasks of a Machine that are waiting, running or failed.",
         ("group", "state"),
         [
             ((name, state), getattr(each.tasks, state))
@@ -351,7 +365,7 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
     )
     yield _gauge(
         "group_snapshot_transfers",
-        "Snapshot transfers in progress.",
+        "Snapshot downloads and uploads in progress.",
         ("group", "direction"),
         [
             ((name, direction), sum(transfer.direction == direction for transfer in each.transfers))
@@ -362,7 +376,7 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
 
 
 def _limit_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
-    """Yield the use of each limit. One of the node, which every group reports, has an empty group label."""
+    """Yield the use of each limit. A limit of the whole node gets an empty ``group`` label."""
     limits = {
         ("" if each.name in NODE_LIMITS else name, each.name): each
         for name, group in groups
@@ -372,7 +386,7 @@ def _limit_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
     used = [(names, each.used) for names, each in limits.items()]
     yield _gauge("limit_used", "How much of a limit is used.", labels, used)
     most = [(names, each.limit) for names, each in limits.items()]
-    yield _gauge("limit_max", "The value of that limit.", labels, most)
+    yield _gauge("limit_max", "The value of a limit that fills up over time.", labels, most)
 
 
 def _backup_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
@@ -388,7 +402,7 @@ def _time_left(group: GroupReport, kind: str) -> float:
 
 def _commands(groups: Sequence[tuple[str, GroupReport]]) -> Metric:
     labels = ("group", "command", "outcome")
-    help_text = "Commands in the applied log, by outcome."
+    help_text = "Commands that this node has applied, including those replayed at its start."
     family = CounterMetricFamily("mosaik_group_commands_total", help_text, labels=labels)
     for name, group in groups:
         for command, outcomes in group.activity.commands.items():
@@ -402,7 +416,7 @@ def _calls(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
     calls = [((name, it.kind, it.method), it) for name, group in groups for it in group.calls]
     yield _gauge(
         "call_limit_used_ratio",
-        "The part of a limit that a method has lately used on this node, if that is over half.",
+        "The fraction of a limit that a method has recently used on this node, if over half.",
         (*labels, "limit"),
         [((*names, each.limit), each.used) for names, each in calls if each.limit],
     )
@@ -424,7 +438,7 @@ def _task_functions(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metri
     ]
     yield _gauge(
         "task_calls",
-        "Tasks of one function.",
+        "Tasks of one function that are waiting, running or failed.",
         (*labels, "state"),
         [
             ((*names, state), getattr(each, state))
@@ -433,11 +447,13 @@ def _task_functions(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metri
         ],
     )
     paused = [(names, bool(each.paused)) for names, each in functions]
-    yield _gauge("task_paused", "1 while the function is paused.", labels, paused)
+    yield _gauge("task_paused", "1 while a task function is paused.", labels, paused)
     overdue = [(names, each.overdue_seconds) for names, each in functions]
-    yield _gauge("task_overdue_seconds", "The age of its oldest due task.", labels, overdue)
+    yield _gauge(
+        "task_overdue_seconds", "The age of a function's oldest due task.", labels, overdue
+    )
     durations = HistogramMetricFamily(
-        "mosaik_task_duration_seconds", "Time that a run on this node took.", labels=labels
+        "mosaik_task_duration_seconds", "Time that a task ran on this node.", labels=labels
     )
     for name, group in groups:
         for each in group.tasks.functions if group.tasks else ():

@@ -50,16 +50,16 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         peer: The node's id, in hex.
-        name: Its name.
+        name: The node's name.
         network: The name of its network.
-        version: Its version of mosaik.
+        version: The node's version of mosaik.
         addresses: The addresses at which it accepts connections.
         time: When the status was built, in seconds since 1970.
         started_at: When the node started, in seconds since 1970.
         known_peers: The number of other nodes that it has discovered.
-        groups: Its groups, in the order of joining. A group that an error has ended is included
+        groups: The node's groups, in the order of joining. A group that an error has ended is included
             until its handles are closed.
-        streams: Its open producers and consumers.
+        streams: The node's open producers and consumers.
         problems: The problems of the node as a whole. Each group lists its own.
         activity: The sum over all groups that have run on the node.
         refused: The sum of `GroupReport.refused` over those groups.
@@ -138,9 +138,9 @@ class Monitor:
 
         Args:
             ask_members: Ask the other members for their status first, as `Group.inspect` does.
-                Without that, only a leader reports match indices, and nothing is sent.
+                If this is False, only a leader reports match indices, and nothing is sent.
             group: Report only the groups whose id starts with this, in hex. That is much cheaper
-                on a node with many groups. The other fields are then those of the previous status.
+                on a node with many groups. The other fields are then copied from the previous status.
         """
         groups = self._select(group)
         if ask_members:

@@ -27,8 +27,8 @@ class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         version: The version that is in force from this entry on.
-        signature: That of the machine that wrote the spec. After a rebind to another machine, `schema`
-            no longer applies.
+        signature: The signature of the machine that wrote the spec. After a rebind to another machine,
+            `schema` no longer applies.
         schema: The commands of that version of a plain `StateMachine`. It is empty for a `Machine`.
         protocol: The version of the bond protocol that every member speaks, or 0 if none is recorded.
         contents: The JSON document that describes a `Machine`; see `mosaik.machines.schema.spec`.

@@ -62,12 +62,12 @@ def logged_calls(payload: bytes) -> list[bytes]:
 
 
 def names_in(pack: bytes, count: int) -> list[str]:
-    """Return the names of the first ``count`` calls of a pack, which are those that succeeded."""
+    """Return the names of the first ``count`` calls of a pack. These are the calls that succeeded."""
     return [*map(name_in, calls_in(pack)[:count])] if count else []
 
 
 def edit_calls(call: bytes, edit: Callable[[bytes], bytes]) -> bytes:
-    """Apply a function to an encoded call or, if that is a pack, to each call in it."""
+    """Apply ``edit`` to an encoded call. If the call is a pack, apply ``edit`` to each call in the pack."""
     if not call.startswith(PACK_PREFIX):
         return edit(call)
     return encode_pack(Pack([*map(edit, calls_in(call))]))

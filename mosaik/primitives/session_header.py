@@ -132,7 +132,10 @@ class SessionRun(Struct, gc=False):
 
 
 class SessionId(NamedTuple):
-    """What identifies a session in its headers. Members choose odd numbers, and clients even ones."""
+    """The identifier of a session in command headers.
+
+    Members choose an odd ``number``, and clients an even ``number``.
+    """
 
     number: int
     epoch: int
@@ -217,7 +220,7 @@ def require_no_effects(payload: bytes) -> None:
 
 
 def has_reserved(payloads: Sequence[bytes]) -> bool:
-    """Return True if only a member may build one of these payloads, such as one with a stamp."""
+    """Return True if any payload has a header that only a member may create, such as a stamped header."""
     others = {*map(_operation, payloads)} - _FROM_CLIENTS
     return bool(others) and any(map(has_session, others))
 

@@ -27,7 +27,10 @@ from mosaik.replica.state import FENCED
 
 
 class Fence:
-    """Fences this member when `StateDigests` finds it outvoted. The other parts read `CorePort.fenced`."""
+    """Stops this member from serving requests when `StateDigests` finds that its state differs.
+
+    The replica's other parts learn of that from `CorePort.fenced`.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,7 @@ class Fence:
         snapshots.digests.on_outvoted = self.engage
 
     def engage(self, index: int) -> None:
-        """Stop serving, because the state differed at ``index``."""
+        """Stop serving requests, because this member's state at ``index`` differs from the majority's."""
         port = self._port
         if port.fenced.value:
             return
@@ -60,7 +63,7 @@ class Fence:
         port.wake()
 
     def poll(self) -> None:
-        """If fenced, have the core record that, and give up leadership."""
+        """If this member is fenced, have the core save that in the hard state, and give up leadership."""
         port, view = self._port, self._port.view
         if view is None or not port.fenced.value:
             return

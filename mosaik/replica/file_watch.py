@@ -27,7 +27,10 @@ _SAVE_TIMEOUT: Final = 60.0
 
 
 class FileWatch:
-    """Checks one group's files while its log is open. ``groups`` are all groups of the node.
+    """Periodically checks one group's files while its log is open, and writes lost files again.
+
+    ``groups`` are all groups of the node. The more there are, the longer is the pause between
+    checks.
 
     Attributes:
         error: The class of the error with which the last check failed, or empty.
@@ -76,7 +79,10 @@ class FileWatch:
             check.cancel()
 
     async def finish(self, stop: asyncio.Event) -> None:
-        """Check once more before the state in memory is given up, and wait until any loss is made good."""
+        """Check the files a last time before the group closes, and wait until lost files are written again.
+
+        That is the last chance, because the files are written from the state in memory.
+        """
         deadline = self._loop.time() + _SAVE_TIMEOUT
         checked = None
         while not stop.is_set() and self._loop.time() < deadline:

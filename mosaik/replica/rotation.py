@@ -30,9 +30,10 @@ from mosaik.storage.data_dir.retired_keys import KeyFloor
 
 
 class RetiredKeys:
-    """Keeps the `KeyFloor` in the data directory up to date.
+    """Saves in the data directory which generations of the group key are retired; see `KeyFloor`.
 
-    Creating the object retires the recorded keys. It raises `ConfigError` if that leaves none.
+    Creating the object retires the keys that the file already lists as retired. It raises
+    `ConfigError` if no key is left.
     """
 
     def __init__(self, config: GroupConfig, data_dir: Path | None, activity: Activity) -> None:
@@ -52,7 +53,7 @@ class RetiredKeys:
         self._saving = asyncio.create_task(self.save())
 
     async def save(self) -> StorageUnavailable | None:
-        """Make the floor durable. If that fails, log the error and return it."""
+        """Write the oldest valid key generation to disk. If that fails, log the error and return it."""
         async with self._lock:
             if self._record is not None and (floor := self._keys.floor) > self._recorded:
                 try:
@@ -64,7 +65,7 @@ class RetiredKeys:
         return None
 
     def restore(self) -> list[Path]:
-        """Record the floor again if its record was deleted, and return the record if so. This call blocks."""
+        """Write the `KeyFloor` file again if it was deleted, and then return its path. This call blocks."""
         floor = self._on_disk
         if self._record is None or not floor or self._record.read() >= floor:
             return []

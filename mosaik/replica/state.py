@@ -147,7 +147,7 @@ _LEVELS: Final = {
 
 
 class StatePublisher:
-    """The writer of a `GroupState`. It also records elections, the core's events and latencies."""
+    """Keeps a `GroupState` up to date, and adds elections, the core's events and latencies to `Activity`."""
 
     def __init__(self, activity: Activity, state: GroupState, bonds: BondTable) -> None:
         self._activity = activity
@@ -247,7 +247,7 @@ class StatePublisher:
         self._activity.record("member_disconnected", message, detail=reason, peer=peer)
 
     def on_committed(self, index: int) -> None:
-        """Record that ``index`` is committed, although the core has yet to learn that."""
+        """Raise the commit index to ``index``, which is known to be committed before the core learns that."""
         self._state.commit_index = max(self._state.commit_index, index)
 
     def on_applied(self, index: int, machine_version: int) -> None:
@@ -280,7 +280,10 @@ class StatePublisher:
         self._update_online()
 
     def hold(self, *, is_held: bool) -> None:
-        """Keep the node from coming online while it records its schema. One that is online stays so."""
+        """While ``is_held``, keep the node from coming online, because its schema is being logged.
+
+        A node that is already online stays online.
+        """
         was_held, self._is_held = self._is_held, is_held
         if was_held and not is_held:
             self._update_online()
@@ -330,7 +333,7 @@ class StatePublisher:
 
 
 class HandleCount:
-    """The handles of one group. `closing` stops the group when none is left.
+    """Counts the open `Group` handles of one group. The module `closing` stops the group when none is left.
 
     Only `drop` may be called outside the event loop.
 
@@ -353,7 +356,10 @@ class HandleCount:
         self._dropped.append(None)
 
     def subtract_dropped(self) -> bool:
-        """Return True if that has subtracted the last handle."""
+        """Subtract the garbage collected handles from ``open``.
+
+        Return True if that has brought it to zero.
+        """
         before = self.open
         while self._dropped:
             self._dropped.pop()

@@ -1,18 +1,23 @@
-"""The wait for running tasks before an orderly stop, or a voluntary move of the leadership.
+"""Waits for a `Machine`'s running tasks before an orderly stop or a voluntary leadership transfer.
 
 Theory of operation
 -------------------
-A leader that is about to go starts no task, and waits up to ``task_grace_period`` for its runs. It serves as
-usual meanwhile. A leader that resigns because it cannot serve does not come here.
+A leader that is about to stop or to transfer its leadership starts no new task, and waits up to
+``task_grace_period`` for the running tasks. It serves requests as usual meanwhile. A leader that
+resigns because it cannot serve does not wait.
 
-The end of a run must be committed, so the wait needs a quorum. When all members are stopped, the followers
-would be gone first. So a closing voter asks the others whether they are closing too. It has marked itself
-before, so of two such voters at least one sees the other. If no quorum would remain, it sends `DrainTasks`,
-and stays until each voter has replied. Followers get the message too, because one may be the next leader.
+The result of a task must be committed, so the leader needs a quorum while it waits. When all
+members are stopped at once, the followers would be gone first. So a closing voter asks the other
+voters whether they are closing too. Each voter marks itself as closing before it asks, so of two
+closing voters at least one sees the other. If no quorum would remain, the voter sends `DrainTasks`,
+and stays until each voter has replied. Followers get the message too, because one of them may be
+the next leader.
 
-A task may itself be waiting for the move, as in a purge. The runs then go on under a lease instead.
+A task may itself be waiting for the leadership transfer, as in a purge. In that case, the running
+tasks continue on the old leader under a lease, and the transfer does not wait for them.
 
-All waits are limited. If one ends early, a task runs again, as after a crash.
+Every wait has a time limit. If a wait ends before a task has finished, the task runs again, as
+after a crash.
 """
 
 import asyncio
@@ -26,30 +31,35 @@ from mosaik.replica.bonds.statuses import PeerStatuses
 from mosaik.replica.bonds.wire import DrainTasks, TasksDrained
 from mosaik.replica.port import CorePort
 
-#: Seconds beyond the grace period, in which the log must take the runs that are handed over.
+#: The seconds, beyond the grace period, for committing the handover of unfinished tasks.
 HANDOVER_TIMEOUT: Final = 1.0
 
 
 class TaskDrain:
-    """Lets the tasks of one group finish, wherever they run."""
+    """Gives a group's running tasks time to finish before a member stops or the leadership is transferred."""
 
     def __init__(self, port: CorePort, host: MachineHost) -> None:
         self._port = port
         self._host = host
         self._grace = port.config.consensus.task_grace_period
-        #: The replies that this node awaits, and the work for the requests of others.
+        #: The `TasksDrained` replies that this node awaits, and its work on peers' `DrainTasks`
+        #: requests.
         self._replies: dict[Bond, asyncio.Event] = {}
         self._serving: dict[Bond, asyncio.Task[None]] = {}
 
     @property
     def has_runs(self) -> bool:
-        """At the leader, True if a transfer now could interrupt a task."""
+        """At the leader, True if a leadership transfer now could interrupt a running task."""
         runner = self._host.leader.task_runner
         return runner is not None and runner.has_runs()
 
     @asynccontextmanager
     async def before_transfer(self) -> AsyncGenerator[None]:
-        """Wait for the runs, and start none within the block. If the transfer fails, the rest go on."""
+        """Wait up to the grace period for the running tasks, and start no new task within the block.
+
+        The caller transfers the leadership in the block. If the transfer fails, unfinished tasks
+        keep running.
+        """
         if (runner := self._host.leader.task_runner) is None:
             yield
             return
@@ -58,17 +68,21 @@ class TaskDrain:
             yield
 
     def keeping_runs(self) -> AbstractAsyncContextManager[None]:
-        """Start no run within the block, and go on with the others even if the leadership moves in it."""
+        """Return a context in which no new task starts, and running tasks survive a leadership transfer."""
         runner = self._host.leader.task_runner
         return nullcontext() if runner is None else runner.leasing_runs()
 
     async def close(self) -> None:
-        """Finish or hand over this node's runs."""
+        """Wait up to the grace period for this node's running tasks, and hand the rest to the next leader."""
         if (runner := self._host.leader.task_runner) is not None:
             await runner.close(self._grace)
 
     async def before_quorum_ends(self, statuses: PeerStatuses) -> None:
-        """Wait for the leader's runs if they need this voter, whose status must say that it is closing."""
+        """If the group would lose its quorum without this voter, wait for the leader's running tasks.
+
+        The caller must first mark this member as closing in its status, so that other closing
+        voters see it.
+        """
         port = self._port
         if self._host.leader.task_runner is None or port.view is None:
             return

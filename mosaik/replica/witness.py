@@ -67,7 +67,10 @@ class WitnessFiles(Protocol):
 
 
 class WitnessPublisher:
-    """A member's file for one group. It is named after the cluster, whose id every client knows."""
+    """Publishes this member's `Testimony` for one group in a file, which the workers on its host read.
+
+    The file is named after the cluster, whose id every client knows.
+    """
 
     def __init__(self, files: WitnessFiles) -> None:
         self._files: Final = files
@@ -76,7 +79,7 @@ class WitnessPublisher:
         self._has_warned = False
 
     def follow(self, testimony: Testimony | None) -> None:
-        """Withdraw any other testimony, and try to publish this one."""
+        """Withdraw the published testimony if it differs from this one, and try to publish this one."""
         if testimony == self._published:
             return
         withdraw, self._withdraw, self._published = self._withdraw, None, None
@@ -104,7 +107,10 @@ class WitnessReader:
         self._misses = 0
 
     def read(self, cluster_id: bytes) -> bytes:
-        """Return evidence for the calls that have already begun, or nothing. Never keep it for later ones."""
+        """Return the member's encoded `Testimony`, or no bytes if there is none.
+
+        It is evidence only for queries that have already begun. Never keep it for later queries.
+        """
         try:
             file = self._file
             if file is None:

@@ -38,7 +38,7 @@ from mosaik.storage.framework.store import EngineStore
 
 log = get_logger("mosaik.groups")
 
-#: Its name in `RunningGroup.services`.
+#: The name of the `DiskRoom` service in `RunningGroup.services`.
 DISK_ROOM: Final = "disk_room"
 #: The bytes that a store needs besides its entries, for its write-ahead log and its reserve.
 _OVERHEAD: Final = 32 << 20
@@ -50,7 +50,10 @@ _rewritten: Final = WeakKeyDictionary[EngineStore, int]()
 
 
 class DiskRoom(Service):
-    """The service of ``group``. ``groups`` are those of its node, which are taken to share one volume."""
+    """A service that keeps log entries held for a backup or a member from filling ``group``'s disk.
+
+    ``groups`` are all groups of the node, which are assumed to share one volume.
+    """
 
     def __init__(self, group: RunningGroup, groups: Collection[RunningGroup]) -> None:
         self._group: Final = group

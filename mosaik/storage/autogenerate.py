@@ -19,7 +19,7 @@ def skip_mosaik_tables(name: str | None, type_: str, parent_names: object) -> bo
 
     Args:
         name: The name of an object that Alembic found in the database.
-        type_: Its kind, such as ``"table"``.
+        type_: The kind of the object, such as ``"table"``.
         parent_names: Ignored, so that the tables are skipped in every schema.
 
     Returns:

@@ -72,7 +72,7 @@ class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         group: The group id, 32 bytes. It identifies the log within the store.
         peer: The node's id, 32 bytes.
-        key: The lineage of the group key, 32 bytes. It outlasts a rotation.
+        key: An identifier of the group key, 32 bytes, which stays the same when the key is rotated.
         components: The named values from which the group id is derived, in readable form. They let
             an error say which one has changed.
     """

@@ -82,11 +82,11 @@ class PageFile:
 
     @property
     def size(self) -> int:
-        """The bytes of the file, including those that are free for other pages."""
+        """The size of the file in bytes, including the space that is free for new pages."""
         return self._end * _BLOCK
 
     def keep(self, extent: bytes) -> None:
-        """Add an extent to those of the coming `keep_only`."""
+        """Add an extent to the extents that the next call of `keep_only` keeps."""
         self._kept.append(extent)
 
     @property
@@ -135,7 +135,7 @@ class PageFile:
         return page
 
     def free(self, extent: bytes) -> None:
-        """Let a later page overwrite this one. It takes no lock, so a finalizer may call it."""
+        """Let a later page overwrite this extent. This method takes no lock, so a finalizer may call it."""
         block, size = _POSITION.unpack_from(extent)
         self._free[_order_of(size)].append(block)
 

@@ -56,12 +56,12 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
         importable: The backend and its drivers can be imported.
         declares: The capabilities that it declares with its default options, or none if it cannot
             be loaded. They are not verified here; ``mosaik storage check`` tests them.
-        assumed: Those of ``declares`` that are only the default for a durable `Storage`, because the
-            class does not set ``capabilities``.
+        assumed: The capabilities in ``declares`` that are only the default for a durable `Storage`, because
+            the class does not set ``capabilities``.
         delegates: Each URL names a `Storage` class, which declares its own capabilities.
-        wraps: It wraps another backend, as in ``scheme+sqlite:///path``.
-        remote: It connects to a server, so it needs a full URL.
-        problem: The reason why it cannot be used. Empty if it can.
+        wraps: The backend wraps another backend, as in ``scheme+sqlite:///path``.
+        remote: The backend connects to a server, so it needs a full URL.
+        problem: The reason why the backend cannot be used, or empty if it can be used.
     """
 
     scheme: str

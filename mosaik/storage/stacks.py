@@ -25,7 +25,7 @@ store_tasks: Final[set[asyncio.Task[Any]]] = set()
 
 
 class Line(NamedTuple):
-    """One level of a stack."""
+    """A frame of a call stack: a line of source code, and the function that contains it."""
 
     file: str
     number: int
@@ -33,7 +33,7 @@ class Line(NamedTuple):
 
     @property
     def is_foreign(self) -> bool:
-        """True if it belongs neither to mosaik nor to the standard library."""
+        """True if the line belongs neither to mosaik nor to the standard library."""
         if self.file.startswith((_MOSAIK, "<frozen ")):
             return False
         return not self.file.startswith(_PYTHON) or "site-packages" in self.file

@@ -74,7 +74,7 @@ class ProducerBuilder(StreamBuilder, Generic[T]):
     """The settings of a producer. `Streams.producer` returns it."""
 
     def with_max_consumers(self, count: int) -> Self:
-        """Refuse consumers beyond this number, by default 256. They keep trying."""
+        """Refuse consumers beyond this number, by default 256. A refused consumer keeps trying to connect."""
         return self._with(max_channels=_positive(count))
 
     def with_backpressure(self) -> Self:
@@ -102,8 +102,9 @@ class ConsumerBuilder(StreamBuilder, Generic[T]):
     def on_gap(self, callback: Callable[[Gap], object]) -> Self:
         """Call a function with each gap, instead of logging a warning.
 
-        ``recv`` calls it after the producer's last item before the gap, and before its next one. If it
-        raises, so does ``recv``, and the consumer remains usable.
+        ``recv`` calls the function after the producer's last item before the gap, and before that
+        producer's next item. If the function raises an exception, ``recv`` raises it too, and the consumer
+        remains usable.
         """
         if inspect.iscoroutinefunction(callback):
             raise ConfigError("on_gap takes a plain function, which may set an event or raise")

@@ -101,7 +101,10 @@ class Producer(StreamHandle, Generic[T]):
         publisher.append(encoded)
 
     def try_send(self, item: T) -> bool:
-        """Send an item unless `send` would wait. Return True if it was sent. It has the same errors."""
+        """Send an item unless `send` would have to wait, and return True if the item was sent.
+
+        This method raises the same errors as `send`.
+        """
         publisher, encoded = self._publisher, self._encode(item)
         if publisher.is_closed:
             raise publisher.closed_error()
@@ -112,7 +115,8 @@ class Producer(StreamHandle, Generic[T]):
     async def flush(self) -> None:
         """Wait until each consumer has every item sent so far, knows that it missed it, or has disconnected.
 
-        A consumer has an item once it is in its buffer. One that does not read can delay this without limit.
+        A consumer has an item once the item is in the consumer's buffer. A consumer that does not read can
+        delay this call without limit.
         """
         require_loop(self._publisher.node.loop, self)
         await self._publisher.flush()
@@ -120,7 +124,7 @@ class Producer(StreamHandle, Generic[T]):
     async def close(self, timeout: Seconds = CLOSE_TIMEOUT) -> None:
         """Withdraw the stream, `flush` for at most ``timeout`` seconds, and close the channels.
 
-        What a consumer has not received by then is its last gap.
+        A consumer sees the items that it has not received by then as a final gap.
         """
         await self._publisher.close(seconds("timeout", timeout))
 

@@ -80,10 +80,11 @@ class Streams:
     ) -> Consumer[T]:
         """Return a new consumer with the default settings. The arguments are those of `produce`.
 
-        It joins a producer that has already sent items when their channel connects, and any other at
-        its first item. A producer's type may differ from ``of`` by additions that are marked with
-        `Since`. An item that uses an addition which ``of`` lacks becomes a gap. Producers whose type
-        differs otherwise refuse the consumer, unless ``of`` is `object`, which yields plain lists and dicts.
+        If a producer has already sent items, the consumer gets that producer's items from the moment at
+        which they connect. Otherwise the consumer starts with the producer's first item. A producer's type
+        may differ from ``of`` by additions that are marked with `Since`. An item that uses an addition
+        which ``of`` lacks becomes a gap. Producers whose type differs otherwise refuse the consumer, unless
+        ``of`` is `object`, which yields plain lists and dicts.
         """
         return self.consumer(of, name=name, key=key, public=public).build()
 

@@ -32,7 +32,7 @@ class ChannelStats(msgspec.Struct, frozen=True, kw_only=True):
         is_connected: False while a consumer is dialling or waiting to retry.
         uptime: Seconds since the channel connected, or 0.
         items: The items that crossed the channel.
-        size: Their encoded size, in bytes.
+        size: The encoded size of those items, in bytes.
         missed: The items that the channel skipped.
         lag: The items that the producer has sent and the channel has not carried yet.
         error: Why the channel is not connected, or empty.
@@ -50,7 +50,7 @@ class ChannelStats(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StreamStats(msgspec.Struct, frozen=True, kw_only=True):
-    """One producer or consumer.
+    """The statistics of one producer or consumer of a stream.
 
     Attributes:
         name: The stream's name.

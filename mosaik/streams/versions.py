@@ -42,7 +42,7 @@ def shapes_of(of: Any) -> dict[bytes, int]:
 
 
 class ItemVersions:
-    """Finds the versions that a producer's consumers have, and those that its items need."""
+    """Finds which version of the item type each consumer has, and which version each item needs."""
 
     def __init__(self, codec: Codec[Any]) -> None:
         self._codec = codec

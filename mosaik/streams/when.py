@@ -16,7 +16,7 @@ _quiet: Final = RateLimitedLog(get_logger("mosaik.streams"))
 
 
 def satisfies(entry: PeerEntry, predicates: Iterable[Predicate]) -> bool:
-    """Return True if all predicates accept a peer. One that raises does not."""
+    """Return True if all predicates accept a peer. A predicate that raises an exception refuses the peer."""
     try:
         return all(predicate(entry) for predicate in predicates)
     except Exception:  # noqa: BLE001 - user code: fail closed

@@ -19,7 +19,10 @@ T = TypeVar("T")
 
 
 class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
-    """What `Group` and `Client` share; they document it. `KV`, `Lock` and `watch` accept it too."""
+    """The methods that `Group` and `Client` have in common; see those classes for their documentation.
+
+    `KV`, `Lock` and `watch` accept any `GroupHandle`.
+    """
 
     @property
     def leader(self) -> PeerId | None:

@@ -54,7 +54,9 @@ class Member(Generic[C, Q, R]):
 
     @property
     def group(self) -> GroupHandle[C, Q, R]:
-        """The handle for the handlers. A test assigns that of a `mosaik.testing.MemoryGroup`.
+        """The group handle for the application's request handlers.
+
+        A test may assign the handle of a `mosaik.testing.MemoryGroup`.
 
         Raises:
             ConfigError: The lifespan has not started, and no group was assigned.

@@ -51,7 +51,10 @@ def compare_stores(
 
 
 class _Run:
-    """The stores of one comparison, by URL. One that fails drops out, and the others continue."""
+    """The stores of one benchmark comparison, by URL.
+
+    A store that fails drops out of the comparison, and the other stores continue.
+    """
 
     def __init__(self, names: Mapping[str, str], bare_file: Workload) -> None:
         self.failures: list[Failure] = []
@@ -106,7 +109,10 @@ class _Run:
 
 
 def _file_backends() -> dict[str, str]:
-    """Return the backends that may have files. One that cannot be loaded will say why."""
+    """Return the backends that may store their data in local files.
+
+    A backend that cannot be loaded is included, so that the benchmark reports the reason.
+    """
     return {
         each.scheme: each.scheme
         for each in list_backends()

@@ -55,7 +55,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def advise(stores: Sequence[Measurement]) -> str:
-    """Return one sentence on which store to choose. Only those that survive a power loss compete."""
+    """Return one sentence that recommends a store, among the stores that survive a power loss."""
     safe = [store for store in stores if store.power_safe]
     if not safe:
         return "No store that survives a power loss was measured, so there is none to recommend."
@@ -81,7 +81,7 @@ def advise(stores: Sequence[Measurement]) -> str:
 
 
 def _fastest(stores: Sequence[Measurement], cost: Callable[[Turn], float]) -> list[str]:
-    """Return the names of the best store and of those that it does not clearly beat."""
+    """Return the names of the fastest store and of the stores that are not clearly slower."""
     best = min(stores, key=lambda store: median(map(cost, store.turns)))
 
     def is_beaten(store: Measurement) -> bool:

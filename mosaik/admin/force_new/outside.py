@@ -22,7 +22,7 @@ from mosaik.storage.framework.store import EngineStore
 
 
 class SavedState(NamedTuple):
-    """A verified snapshot that is newer than the one that the log records, and where it is."""
+    """A verified snapshot that is newer than the snapshot recorded in the log, with its files."""
 
     snapshot: SnapshotRef
     files: SnapshotFiles

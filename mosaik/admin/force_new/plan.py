@@ -196,7 +196,7 @@ def make_plan(
 
 
 def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
-    """Return the most up-to-date log. Among equal ones, prefer one with a usable snapshot."""
+    """Return the most up-to-date log. Among equally current logs, prefer a log with a usable snapshot."""
     best = max(
         eligible,
         key=lambda each: (

@@ -98,10 +98,10 @@ class SurveyedLog(NamedTuple):
     """What the survey learned about the group's log in one store.
 
     Attributes:
-        configurations: The latest two, since the newer one may be uncommitted. Empty if the log is
-            unusable.
-        has_lost_config: Whether one of those two is in the suspect tail, so that its members are
-            unknown.
+        configurations: The log's latest two configurations, since the newer one may be uncommitted. Empty
+            if the log is unusable.
+        has_lost_config: Whether one of these two configurations is in the suspect tail, so that its members
+            are unknown.
         repairable: Whether the only problem is corrupt entries, which other replicas may have.
         held_until: The last position that the log is known to have held, readable or not.
         acked_positions: The highest position that this replica saw each other replica acknowledge.

@@ -34,7 +34,7 @@ def _same(value: Any) -> Any:
 
 
 def _masked_row(of: Declared, value: Any) -> Any:
-    """Do `masked`, but start at the fields of a record, which makes an export faster."""
+    """Mask the secrets in a row, like `masked`. Starting at a record's fields makes an export faster."""
     if value.__class__ is not Record or of.has_secret:
         return masked(value, of)
     fields = masked(value.fields, of.parts(value).other)

@@ -24,7 +24,7 @@ class AttributeReport(msgspec.Struct, frozen=True):
 
     Attributes:
         name: The attribute's name.
-        type: Its declared type, such as "dict[str, Order]". Empty if the log lacks it.
+        type: The attribute's declared type, such as "dict[str, Order]". Empty if the log lacks it.
         rows: The number of rows that `State.rows` yields.
         size: The approximate bytes of its encoded keys and values. A default takes none.
     """
@@ -43,7 +43,7 @@ class State:
 
     Attributes:
         index: The index of that entry.
-        time: Its log time.
+        time: The log time of that entry.
         version: The machine version in force.
     """
 

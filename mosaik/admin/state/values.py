@@ -45,7 +45,7 @@ class EnumMember:
     Attributes:
         type_name: The name of the enum.
         name: The member's name. Combined flags have a name such as "READ|WRITE".
-        value: Its value if that is a number, text or bytes, and otherwise None.
+        value: The member's value if it is a number, text or bytes, and otherwise None.
     """
 
     type_name: str
@@ -54,7 +54,7 @@ class EnumMember:
 
 
 class NoValue(Enum):
-    """What takes the place of a row's value if there is none to show.
+    """A placeholder for a row's value, if there is no value to show.
 
     Attributes:
         ABSENT: The row does not exist.

@@ -87,7 +87,10 @@ def up(nodes: int, directory: Path | None, etcd: bool) -> None:
 
 
 class _Node:
-    """One ``mosaik node`` process. ``monitoring`` and ``etcd`` are the addresses of those ports, if any."""
+    """A ``mosaik node`` process.
+
+    ``monitoring`` and ``etcd`` are the addresses of its monitoring port and its etcd port, if it has them.
+    """
 
     def __init__(
         self, config: Path, number: int, address: str, monitoring: str | None, etcd: str | None

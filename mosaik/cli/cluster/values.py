@@ -20,7 +20,10 @@ from mosaik.primitives.ids import Digest
 
 
 def format_value(value: object, of: Any = Any, *, indent: int | None = None) -> str:
-    """Format a value of a declared type as masked JSON. One that JSON cannot hold becomes its ``repr``."""
+    """Format a value of a declared type as JSON, with its secrets masked.
+
+    A value that JSON cannot represent is formatted as its ``repr``.
+    """
     value = masked(value, declared(of))
     try:
         text = json.dumps(msgspec.to_builtins(_simplify(value), enc_hook=_convert))

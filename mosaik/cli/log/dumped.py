@@ -36,7 +36,10 @@ UNRECORDED: Final = Attributes(Rows(), MachineSpec())
 
 
 class DumpedLog(NamedTuple):
-    """One log. ``read`` takes the first and the last index. ``base`` is the snapshot of a pruned log."""
+    """A log for ``mosaik log dump`` to print.
+
+    ``read`` takes the first and the last index to read. ``base`` is the snapshot of a pruned log.
+    """
 
     read: Callable[[int | None, int | None], Iterator[Item]]
     base: SnapshotRef | None
@@ -95,7 +98,10 @@ def _in_backup(reader: LogReader) -> DumpedLog:
 
 
 class ChangedRows:
-    """Follows the entries that are printed. It builds the state only once an entry needs it."""
+    """Replays the entries that ``mosaik log dump`` prints, to show the rows that they change.
+
+    The state is built only once an entry needs it.
+    """
 
     def __init__(self, log: DumpedLog) -> None:
         self._log = log
@@ -110,7 +116,7 @@ class ChangedRows:
 
     @property
     def recorded(self) -> Attributes:
-        """What reads and masks the call and the result of the last entry."""
+        """The `Attributes` with which to decode and mask the call and the result of the last entry."""
         return self._replay.attributes if self._replay else self._of_base
 
     def of(self, entry: Entry[Any]) -> list[RowChange] | None:

@@ -37,16 +37,19 @@ def working_directory() -> str:
 
 
 class Controls:
-    """What a node obeys: `SignalControls`, or the supervisor in `mosaik.cli.node.host.member`.
+    """The source of the requests to stop or reload a node.
 
-    Create it before the application is imported.
+    The implementations are `SignalControls` and the supervisor in `mosaik.cli.node.host.member`.
+
+    Create this object before the application is imported.
 
     Attributes:
-        load: Reads the configuration anew.
+        load: Reads the configuration again.
         config: The configuration at the start.
         files: The code that runs.
         stop: Set to stop the node.
-        is_shutdown: Whether ``leave_on_shutdown`` applies to the stop. It does not to a restart.
+        is_shutdown: Whether ``leave_on_shutdown`` applies to the stop. The setting does not apply to a
+            restart.
         witness_files: The directory that the node shares with its workers, if it has any.
     """
 

@@ -39,7 +39,8 @@ RESERVED_MEMORY: Final = 128 << 20
 #: The bytes of memory per byte of quota. Tiny keys with leases take about twice what they count, and a
 #: snapshot keeps the old values of all that is overwritten meanwhile.
 MEMORY_PER_BYTE: Final = 4
-#: The same if the log is in memory. It grows to several times the size of the store, beside three snapshots.
+#: The bytes of memory per byte of quota if the log is in memory too. The log grows to several times the
+#: size of the store, beside three snapshots.
 MEMORY_PER_BYTE_WITH_LOG: Final = 16
 #: Seconds between two checks. With many stores, the second value bounds the node's total effort.
 _INTERVAL: Final = 10.0
@@ -105,7 +106,10 @@ async def _keep(running: RunningGroup, stores: int) -> None:
 
 
 async def _fits_of_voters(running: RunningGroup) -> list[int | None]:
-    """Return the quota that fits each voter, or None for one that does not say. A learner asks nobody."""
+    """Return the quota that fits each voter's memory, with None for a voter that has not reported it.
+
+    If this node is not a voter, the list is empty.
+    """
     own, statuses = running.node.peer, running.mesh.statuses
     if own in _voters(running):
         await statuses.refresh()

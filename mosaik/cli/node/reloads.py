@@ -44,7 +44,7 @@ _RETRY_DELAY: Final = 1.0
 
 
 class Outcome(StrEnum):
-    """How a reload has ended. docs/reference/deployment.md describes each."""
+    """How a reload has ended. docs/how-to/deploy.md describes each."""
 
     DEPLOYED = "deployed"
     UNCHANGED = "unchanged"
@@ -57,7 +57,7 @@ class Outcome(StrEnum):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What ``mosaik reload`` prints."""
+    """The outcome of a reload, with the message that ``mosaik reload`` prints."""
 
     outcome: Outcome
     message: str
@@ -92,7 +92,10 @@ def socket_name(home: Path) -> str:
 
 
 class Reloads:
-    """Collects the requests for the node with these settings. It listens from `__enter__` on, if it can."""
+    """Collects the requests to reload the code of a node, such as those of ``mosaik reload``.
+
+    From `__enter__` on, it listens for requests on a local socket, if it can create one.
+    """
 
     def __init__(self, data_dir: str | None, config_file: str | None) -> None:
         self._home: Final = home_of(data_dir, config_file)

@@ -47,8 +47,9 @@ class SchemaFile(
     Attributes:
         mosaik_schema: The number of the file's format.
         machine: The name of the class. The `signature`, in hex, identifies the machine.
-        commands: Those of a plain `StateMachine`, of which nothing else is known.
-        earlier_commands: Likewise from version 1 on, because it replays them.
+        commands: The commands of a plain `StateMachine`. Nothing else is known about such a machine.
+        earlier_commands: The commands of each earlier version of a plain `StateMachine`, from version 1 on.
+            They matter because the machine replays them from the log.
         schema: The description of a `Machine`.
         defaults: The result of `describe_defaults`.
     """

@@ -67,7 +67,10 @@ class Elements(Generic[T]):
         return None if encoded is None else self.decode(encoded)
 
     def encode_all(self, values: Iterable[T]) -> list[bytes]:
-        """Encode values in their order. Those of a set are sorted, as its order depends on hashes."""
+        """Encode values in their order.
+
+        A set's values are sorted, because a set's order depends on hashes.
+        """
         encoded = list(map(self.encode, values))
         return sorted(encoded) if isinstance(values, set | frozenset) else encoded
 

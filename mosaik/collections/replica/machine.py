@@ -56,7 +56,7 @@ class Contents(ABC):
 
     @abstractmethod
     def frozen_rows(self) -> Iterator[Any]:
-        """Return one row per item. Later commands do not affect them, and any thread may read them."""
+        """Return one row per item. Later commands do not change the rows, and any thread may read them."""
 
     @abstractmethod
     def load(self, rows: list[Any]) -> None:

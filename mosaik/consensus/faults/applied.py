@@ -23,7 +23,10 @@ def on_start(core: Core, recovered: RecoveredState) -> None:
 
 
 def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
-    """Record whether a peer lacks the entry. That outlasts its bond, because it may stop first."""
+    """Record whether a peer's log lacks the entry that this replica is known to have applied.
+
+    The record is kept after the peer disconnects, so that a peer that has already stopped still counts.
+    """
     state = core.applied
     if state.entry is not None:
         index = status.first_corrupt - 1 if status.first_corrupt else status.last.index

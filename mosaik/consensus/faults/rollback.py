@@ -15,7 +15,7 @@ A store that was rolled back to a time when it was the sole voter elects itself 
 not decrease. It notices the rollback when another leader contradicts it (`on_safety_violation`).
 
 This detection is best effort. It cannot prevent a rollback from losing committed entries; see
-``docs/explanation/membership.md`` for its limits.
+``docs/explanation/guarantees.md`` for its limits.
 """
 
 from mosaik.consensus.effects import EventKind
@@ -72,7 +72,10 @@ def is_suspected(core: Core, replica: Replica) -> bool:
 
 
 def challenge(core: Core, replica: Replica) -> None:
-    """Tell a suspected replica what it once acknowledged. It quarantines itself or sends a newer status."""
+    """Send a replica that is suspected of a rollback the log position that it once acknowledged.
+
+    The replica then either quarantines itself or sends a newer status.
+    """
     acked = core.acked_positions.get(replica, Cursor())
     core.send(replica, RolledBack(acked, latest_incarnation(core, replica)))
 

@@ -19,7 +19,10 @@ from mosaik.primitives.membership import Replica
 
 
 def on_status(core: Core, sender: Replica, status: Status) -> None:
-    """Record whether a peer's store is trusted. That outlasts its bond, because it may stop first."""
+    """Record whether a peer reports that its store is untrusted after a failed sync.
+
+    The record is kept after the peer disconnects, so that a peer that has already stopped still counts.
+    """
     core.sync_failure.peers.discard(sender.peer)
     if status.untrusted:
         core.sync_failure.peers.add(sender.peer)

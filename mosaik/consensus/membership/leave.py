@@ -253,7 +253,10 @@ def on_return(core: Core, sender: Replica, cluster_id: bytes, status: Status) ->
 
 
 def on_status(core: Core, status: Status) -> None:
-    """Adopt the goodbyes that a peer has received, except those of members that are connected here."""
+    """Mark as departed the members that have said goodbye to a peer, according to the peer's status.
+
+    Members that are still connected to this replica are not marked.
+    """
     for replica in status.departed:
         known = replica != core.me and core.configuration.find(replica) is not None
         if known and not core.is_bonded(replica):

@@ -27,7 +27,7 @@ from mosaik.primitives.membership import Member, Role
 
 
 def on_status(core: Core, peer: bytes, zone: str) -> None:
-    """Record a peer's zone, and forget those of peers that are neither bonded nor members."""
+    """Record a peer's zone, and forget the zones of peers that are neither connected nor members."""
     core.zones.of_peer = {
         each: name
         for each, name in (core.zones.of_peer | {peer: zone}).items()
@@ -36,7 +36,7 @@ def on_status(core: Core, peer: bytes, zone: str) -> None:
 
 
 def known(core: Core) -> dict[bytes, str]:
-    """Return the last known zone of each peer that names one, including this one."""
+    """Return the last known zone of each node that has a zone, including this node."""
     own = {core.me.peer: core.parameters.zone} if core.parameters.zone else {}
     return core.zones.of_peer | own
 

@@ -62,7 +62,10 @@ def on_compact(core: Core, request: Compact) -> None:
 
 
 def _record(core: Core, snapshot: SnapshotRef) -> None:
-    """Record a snapshot, unless a newer one is recorded. One of equal age may replace a corrupt file."""
+    """Record a snapshot, unless a newer snapshot is recorded already.
+
+    A snapshot with the same index is recorded again, because it may replace a corrupt file.
+    """
     if snapshot.last_included.index >= core.log.snapshot_index:
         core.record_snapshot(snapshot)
 

@@ -26,10 +26,11 @@ class RecoveryState:
 
 @dataclass(slots=True)
 class AppliedState:
-    """What was applied before the store was reopened. Owned by `faults.applied`.
+    """The last entry that this process applied before it reopened its store. Owned by `faults.applied`.
 
-    `entry` is the last applied one, until it is committed again. `members` are the other peers that were
-    members as of that entry. `lacking` are the peers whose latest status shows that they cannot read it.
+    `entry` is that entry, and is set only until the entry is committed again. `members` are the other peers
+    that were members as of that entry. `lacking` are the peers whose latest status shows that they cannot
+    read the entry.
     """
 
     entry: LogId | None = None

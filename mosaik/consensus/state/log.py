@@ -290,7 +290,10 @@ class Log:
             self._is_compaction_pending = True
 
     def prune(self, index: int, checksum: int) -> None:
-        """Remove the entries up to ``index``. Those in memory are left to be evicted as usual."""
+        """Remove the entries up to ``index`` from the log.
+
+        Cached entries stay in memory until their eviction.
+        """
         term, next_term = self.term_at(index), self.term_at(index + 1)
         if term is None or index > min(self.snapshot_index, self.stable):
             raise InternalError(f"cannot prune up to {index}: no snapshot covers that entry")

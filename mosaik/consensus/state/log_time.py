@@ -52,7 +52,9 @@ _NOISE_MS: Final = 20
 
 
 class LogClock:
-    """One replica's log time. It reads no clock itself.
+    """A replica's view of log time, the clock whose values the leader writes into entries.
+
+    This class reads no clock itself.
 
     `now` is monotonic seconds. A voter's reported wall clock is used for `report_lifetime` seconds.
     """

@@ -37,7 +37,7 @@ def committed_index(
 
 
 def durable_voters(configuration: Configuration, excluded: Collection[bytes]) -> list[Replica]:
-    """Return the voters that have a durable store, except those of the ``excluded`` peers."""
+    """Return the voters that have a durable store and do not run on one of the ``excluded`` peers."""
     volatile = {member.replica for member in configuration.members if member.volatile}
     return [v for v in configuration.voters if v not in volatile and v.peer not in excluded]
 

@@ -9,7 +9,10 @@ def _quotes_input(error: BaseException) -> bool:
 
 
 def masked_text(error: BaseException) -> str:
-    """Return the text of an error. That of a failed validation names the fields, but not their values."""
+    """Return the text of an error.
+
+    For a failed validation, the text names the fields, but not their values.
+    """
     if not _quotes_input(error):
         return str(error)
     failed: Any = error

@@ -39,12 +39,12 @@ class Masked(str):
 
 
 class Parts(NamedTuple):
-    """The declared types within one value.
+    """The declared types of the parts of a container or a record, for masking secrets.
 
     Attributes:
-        key: That of the keys of a mapping.
-        named: By the name of a field, a key or a position. None stands for an excluded field.
-        other: That of each part which is not named.
+        key: The type of a mapping's keys.
+        named: The type of each part, by its field name, key or position. None stands for an excluded field.
+        other: The type of every part that is not in ``named``.
     """
 
     key: "Declared"
@@ -53,11 +53,13 @@ class Parts(NamedTuple):
 
 
 class Declared:
-    """The declared type of a position. This base class declares nothing.
+    """The type that the code declares for a place in a value, which says whether it holds a secret.
+
+    This base class stands for a place without a declared type.
 
     Attributes:
         has_secret: Whether the type is a secret, or a union with one.
-        has_others: Whether that union has a further member besides None.
+        has_others: Whether the union has a further member besides the secret and None.
     """
 
     has_secret = False
@@ -226,7 +228,7 @@ def _build_model(_model: Any, copied: Any, parts: dict[Any, Any]) -> Any:
 
 
 def _copy_dict(record: Any) -> Any:
-    """Do `copy` for an object without slots, which is much faster."""
+    """Return a shallow copy of an object without slots. This is much faster than `copy`."""
     copied = object.__new__(record.__class__)
     copied.__dict__.update(record.__dict__)
     return copied

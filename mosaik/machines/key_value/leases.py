@@ -68,7 +68,11 @@ _RESERVED_IDS: Final = 1 << 32
 
 
 def lock_prefix(name: str) -> str:
-    """Return the prefix of a lock's events. An event's value is the holder's, or None for no holder."""
+    """Return the key prefix of a lock's events.
+
+    The value of such an event is the value that the new holder passed, or None if the lock became
+    free.
+    """
     return f"{INTERNAL}{name}{INTERNAL}"
 
 
@@ -96,8 +100,9 @@ class LeaseTable:
         self.timers: Final = Timers(self._expiry, Checkpoint, self._elapsed)
         #: The leases whose `since` is None.
         self._uncounted: set[int] = set()
-        #: The seconds that some of those had used before their import. The clock may be far behind the
-        #: leader's reading, so only a checkpoint can turn them into a `since`.
+        #: The seconds that each imported lease had used before its import. The replicated clock may
+        #: be far behind the leader's reading, so only a checkpoint can turn these seconds into a
+        #: `since`.
         self.spent: Final[dict[int, float]] = {}
         self._queues: Final[dict[str, OrderedDict[int, None]]] = {}
 
@@ -111,7 +116,11 @@ class LeaseTable:
         self._queues.clear()
 
     def start_cluster(self, time_ms: int, checksum: int) -> None:
-        """Inherit all leases. The arguments are those of the cluster's first entry."""
+        """Mark all leases as inherited from an earlier cluster, and skip a pseudo-random number of ids.
+
+        ``time_ms`` and ``checksum`` are the log time and the checksum of the new cluster's first
+        entry.
+        """
         # With 48 bits, ids stay exact as JSON numbers.
         self.last_id += int.from_bytes(Digest(f"{time_ms}/{checksum}")[:6])
         self.spent.clear()
@@ -134,7 +143,10 @@ class LeaseTable:
             self._queues.setdefault(record.lock, OrderedDict())[record.id] = None
 
     def grant(self, ttl: float, at: ApplyContext, id: int = 0, **fields: Any) -> int:
-        """Create a lease in the entry ``at``, with further fields of its record. Return its id."""
+        """Create a lease while the log entry ``at`` is applied, and return its id.
+
+        If ``id`` is 0, generate an id. ``fields`` are further fields of the `LeaseRecord`.
+        """
         if not id:
             self.last_id += 1
             while self.last_id in self.records:
@@ -172,7 +184,10 @@ class LeaseTable:
         return LeaseIds(tuple(ids[:MAX_PAGE_ITEMS]), len(ids) > MAX_PAGE_ITEMS)
 
     def checkpoint(self, checkpoint: Checkpoint, at: Cursor) -> bool:
-        """Apply a checkpoint in the entry ``at``. Return False if it is void."""
+        """Advance the leases' clock by a `Checkpoint` in the log entry ``at``.
+
+        Return False if it is invalid.
+        """
         if checkpoint.term != at.term or not self.timers.clock <= checkpoint.clock < inf:
             return False
         clock = self.timers.clock = float(checkpoint.clock)
@@ -190,12 +205,12 @@ class LeaseTable:
         return Expire(id, self.records[id].renewed, term)
 
     def is_valid(self, expire: Expire, at: Cursor) -> bool:
-        """Return True if an expiry in the entry ``at`` ends its lease."""
+        """Return True if an `Expire` in entry ``at`` names the lease's last renewal and that entry's term."""
         record = self.records.get(expire.lease)
         return record is not None and expire.renewed == record.renewed and expire.term == at.term
 
     def remove(self, id: int) -> None:
-        """End a lease. If it holds a lock, grant that to the next waiter."""
+        """End a lease. If the lease holds a lock, grant the lock to the next waiter."""
         record = self.records.pop(id)
         self.size -= _size_of(record)
         self.timers.cancel(id)
@@ -239,7 +254,7 @@ class LeaseTable:
         self.records[id] = replace(record, token=token)
 
     def claim(self, id: int) -> Claim | None:
-        """Return a lease's claim, or None unless the lease is alive."""
+        """Return a lease's `Claim` on the lock that it holds or awaits, or None unless the lease is alive."""
         if not self.is_alive(id):
             return None
         return Claim(id, self.records[id].token, self._history.revision_so_far)
@@ -252,7 +267,11 @@ class LeaseTable:
         return LockState(Holder(first.value, first.token), len(queue) - 1, self._history.revision)
 
     def claimants(self, prefix: str, after: tuple[str, int]) -> Claimants:
-        """Return one page. A queue is in the order of the ids."""
+        """Return one page of the holders and waiters of the locks whose names start with ``prefix``.
+
+        The page begins behind ``after``, a lock name and a lease id. A lock's queue is in the order
+        of the ids.
+        """
         names = (name for name in self._queues if name >= after[0] and name.startswith(prefix))
         queued = (
             (name, id) for name in nsmallest(MAX_PAGE_ITEMS, names) for id in self._queues[name]

@@ -69,7 +69,7 @@ class Usage(msgspec.Struct, frozen=True, array_like=True, tag=True):
         size: The bytes of its keys, values and leases, with an estimate of the overhead of each.
         quota: The size from which it refuses to grow, or 0 for no limit.
         compacted: The revision of the last compaction, or -1.
-        oldest: The lowest revision from which on all events are kept.
+        oldest: The lowest revision whose events, and all later events, are still kept.
         history_bytes: The bytes of events that the history keeps, at the current size of the store.
         history_events: The number of events that it keeps, unless they exceed those bytes.
     """
@@ -153,7 +153,7 @@ class LockState(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
 
 class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A lease.
+    """The stored state of one lease.
 
     Attributes:
         id: Its id. Generated ids increase and are never reused.
@@ -164,8 +164,9 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
         lock: The name of the lock that it holds or waits for, if any.
         value: What the lock's observers see while it holds the lock.
         token: Its fencing token, or 0 unless it holds the lock.
-        since: The clock of the first checkpoint that named `renewed`, or None.
-        owner, nonce: Those of its `Acquire`.
+        since: The leases' clock, in seconds, at the first checkpoint that covered the last renewal,
+            or None.
+        owner, nonce: The values that were passed to the `Acquire` which created the lease.
         is_inherited: True if an earlier cluster granted it.
         caller: The name of the credential that created it, or empty.
     """
@@ -186,6 +187,9 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Claimants(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """One page of holders and waiters, by lock and then in the order of its queue. Empty after the last."""
+    """One page of lock holders and waiters, by lock name and then in queue order.
+
+    An empty page is the end.
+    """
 
     items: tuple[LeaseRecord, ...]

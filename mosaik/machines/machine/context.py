@@ -13,15 +13,19 @@ from mosaik.state_machine.values.table import Bounds
 
 
 class MachineContext(NamedTuple):
-    """What `Machine.context` returns: an `ApplyContext` without the checksum, which covers the effects.
+    """The log position, log time and caller of a running command or query; see `Machine.context`.
+
+    It is an `ApplyContext` without the entry's checksum. That checksum covers the command's
+    effects, so it is not known while the command runs.
 
     Attributes:
         cursor: The term and index of the command's log entry.
         time_ms: The log time of the entry, in Unix milliseconds. It never decreases.
         group: The group's id.
         version: The machine version in force.
-        caller: The name in the credential of the client that sent the command or the query. It is None only
-            for what holds the group key: a member, a client with that key, a timer and a task.
+        caller: The name in the credential of the client that sent the command or the query. It is
+            None only for callers that have the group key: a member, a client with that key, a timer
+            and a task.
     """
 
     cursor: Cursor
@@ -41,18 +45,18 @@ class MachineContext(NamedTuple):
         prefix: str | bytes | tuple[Any, ...] | None = None,
         after: object = None,
     ) -> None:
-        """From a command or from `Machine.migrate`, start a `backfill`. If that raises, none starts.
+        """Start a `backfill` from a command or from `Machine.migrate`. If the caller raises, none starts.
 
         A backfill is a timer, so `Machine.cancel` and ``mosaik timer`` work with its key.
 
-        Over a `Table`, it can cover a range of keys, with the bounds of `Table.range`. It then reads no
-        other rows.
+        A backfill over a `Table` can be limited to a range of keys, with the bounds of
+        `Table.range`. It then reads no other rows.
 
         Args:
             backfill: A method of this machine and its arguments, such as ``Trail.anonymize(email)``.
-            key: A name of up to 1,024 characters, which no timer or running backfill has. To start one
-                again from its first row, cancel it first.
-            then: A command that runs once after the last row, as a timer's does.
+            key: A name of up to 1,024 characters, which no timer or running backfill has. To
+                restart a running backfill from its first row, cancel it first.
+            then: A command that runs once after the last row, in the same way as a timer's command.
             start: The lowest key. A tuple may be shorter than the keys.
             stop: The key before which the range ends.
             prefix: The first characters, bytes or items of the keys.
@@ -72,10 +76,11 @@ class MachineContext(NamedTuple):
 
 
 class PackedContext:
-    """The context of a command in an import's `Pack`. Such a command has no log entry of its own.
+    """The `Machine.context` of a command that shares one log entry, a `Pack`, with others in a bulk import.
 
-    Any use that could reveal the cursor ends the pack, even if the command catches the error. The command
-    then runs again on its own, so an id that it derives from its index is unique.
+    Such a command has no log index of its own. So any use that could reveal the index ends the
+    pack, even if the command catches the error. The command then runs again in its own entry, so an
+    id that it derives from its index is unique.
     """
 
     start: Any = MachineContext.start

@@ -118,11 +118,12 @@ class Change(NamedTuple):
 
     Attributes:
         subject: What has changed, in the words of the code, such as "field Order.note".
-        field: The tag of the class that has changed, and for `Kind.FIELD_ADDED` the stored name. Within
-            an argument, there is no tag, and the name is a path.
-        call: The name of the call, if the change is not that of a class.
+        field: The tag of the class that has changed, and for `Kind.FIELD_ADDED` the field's stored
+            name. For a change within an argument, the tag is empty and the name is a path.
+        call: The name of the command, query or task that has changed, or "" for a change of a
+            class.
         hint: The part of the remedy that depends on the change.
-        roles: Those in which it matters.
+        roles: How the machine uses what has changed: stored, sent or returned.
         is_sent: Whether it is within a class that commands take too, which limits the remedies.
     """
 
@@ -271,7 +272,8 @@ class _Comparison:
     ) -> Iterator[Change]:
         """Compare the old and the new type at a path.
 
-        `field_roles` are the roles of its field or attribute, if another one could replace that.
+        If the type belongs to a field or attribute that a new one could replace, `field_roles`
+        tells how the machine uses it. That decides which remedy is suggested.
         """
         roles = Role.STORED if Role.STORED in roles else NAMED
         for where, before, after in converted_positions(old, new, path) if old != new else ():
@@ -302,9 +304,10 @@ class _Comparison:
                 yield Change(Kind.WIDENED, subject, new=spell(gained))
 
     def _has_no_union(self, lost: list[Alternative], gained: list[Alternative]) -> bool:
-        """Return True if the lost and the gained types cannot share a union as a step of the change.
+        """Return True if a type change cannot go through a release with a union of the old and the new type.
 
-        An index or a backfill takes no union of containers, and a key no union of two enums.
+        An index or a backfill does not accept a union of containers, and a key cannot be a union of
+        two enums.
         """
         sides = (self._old, lost), (self._new, gained)
         has_enums = all(
@@ -412,7 +415,9 @@ class _Comparison:
     ) -> Iterator[Change]:
         """Compare the members of an enum.
 
-        A value must keep its meaning in all `roles`, and a member's name must keep it in the `named` ones.
+        `roles` are the ways in which the machine uses the enum, and in all of them a value must
+        keep its meaning. `named` are those among them in which a member's name is encoded, and must
+        keep its meaning too.
         """
         reserved = self._history.removed_members.get(tag, {})
         known = reserved | {name: each.value for name, each in old.items()}
@@ -517,7 +522,7 @@ class _Arguments:
             yield self._change(Kind.RETIRED if new.retired else Kind.ADDED, new)
 
     def _omission(self, old: Part, new: Part) -> Iterator[Change]:
-        """Compare a part's index in an array, whether it is optional, and when senders omit it."""
+        """Yield changes to an argument's or field's position, to whether it is optional, or is omitted."""
         before, after = old.slot, new.slot
         if before.position != after.position:
             yield self._change(Kind.MOVED, new)

@@ -61,7 +61,10 @@ def _evaluated(node: ast.AST) -> Iterator[ast.AST]:
 
 
 def _may_vary(node: ast.AST, names: dict[str, Any]) -> bool:
-    """A call of a class, as in ``Decimal("1.5")``, counts as a literal."""
+    """Return True if an expression calls a function or names `os.environ`, and so may differ by process.
+
+    A call of a class, as in ``Decimal("1.5")``, counts as a literal.
+    """
     if not isinstance(node, ast.Call):
         return _resolve(node, names) is os.environ
     called = _resolve(node.func, names)

@@ -66,7 +66,10 @@ def constant_default(field: RecordField) -> Any:
 
 
 def _is_pure(function: Any, callers: tuple[Any, ...]) -> bool:
-    """Return True if a call depends only on its arguments. `callers` are being examined already."""
+    """Return True if the result of calling `function` depends only on its arguments.
+
+    `callers` are the functions that are already being examined, which stops a recursion.
+    """
     if any(function is each for each in callers):
         return False
     callers = (*callers, function)
@@ -96,7 +99,10 @@ def _is_literal(value: Any) -> bool:
 
 
 def _is_pure_code(code: CodeType, function: FunctionType, callers: tuple[Any, ...]) -> bool:
-    """Examine the code of a function, or that of a lambda or comprehension within it."""
+    """Return True if `code` uses only names that cannot vary.
+
+    It is `function`'s code, or is nested in that.
+    """
     #: What the instructions so far have named, as in ``module.Enum.MEMBER``.
     named: Any = _MISSING
     for opname, name in _instructions(code):
@@ -120,7 +126,7 @@ def _is_pure_code(code: CodeType, function: FunctionType, callers: tuple[Any, ..
 
 @lru_cache(maxsize=1024)
 def _instructions(code: CodeType) -> Iterable[tuple[str, str]]:
-    """Return each operation, with the name outside the function that it uses, or ""."""
+    """Return each bytecode operation of `code`, with the global, attribute or closure name it uses, or ""."""
     with_names = {*dis.hasname, *dis.hasfree}
     return [
         (each.opname, each.argval if each.opcode in with_names else "")

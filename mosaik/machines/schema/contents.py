@@ -9,9 +9,12 @@ class EncodedDefaults(Node, frozen=True):
     """The encoded defaults of attributes, fields and arguments, as the log records them.
 
     Attributes:
-        attributes: The effects that would store each, which a reader without the code can show.
-        fields: An array of tokens for each, by the tag of its class and its name.
-        arguments: As a call would have each, by its path in the schema of the calls.
+        attributes: For each attribute, the row changes that would store its default. A tool can
+            show them without the application's code.
+        fields: For each field, its default as an array of tokens, by the tag of its class and the
+            field's name.
+        arguments: For each argument, its default as a call would encode it, by its path in the
+            schema.
     """
 
     attributes: dict[str, bytes] = {}
@@ -23,9 +26,11 @@ class SpecContents(Node, frozen=True):
     """A `Machine`'s agreed schema, with the defaults and the history that its group has recorded.
 
     Attributes:
-        schema: None if code of a later version wrote the spec, because that need not mark what it adds.
+        schema: The schema. It is None if code of a later machine version wrote the spec, because
+            such code need not annotate what it adds, and so cannot tell the earlier schema.
         revision: How often the schema has changed.
-        marked: In place of a missing `schema`, the arguments that the version has by the marks of that code.
+        marked: If `schema` is None, the commands' arguments at this version, as the writer's
+            `Since` annotations give them.
     """
 
     schema: Schema | None = None
@@ -36,5 +41,5 @@ class SpecContents(Node, frozen=True):
 
     @property
     def calls(self) -> Schema:
-        """The schema of the arguments in force. If the spec has no `schema`, the writer's marks give them."""
+        """The schema of the calls' arguments: `schema`, or `marked` if the spec has no `schema`."""
         return self.schema or self.marked or Schema()

@@ -68,7 +68,7 @@ def _compared(cls: Class, other: Class) -> list[str]:
 
 
 def _keys(schema: Schema) -> list[Type]:
-    """Return the types of all keys and items of sets, at any depth and in any role."""
+    """Return the types of all mapping keys and set items that a schema stores, sends or returns."""
     calls = (of for it in schema.calls.values() for of in (it.result, *it.arguments.values()))
     stored = (each.type for each in schema.attributes.values())
     found = schema.reachable([*stored, *calls, schema.events, schema.rejections])

@@ -18,9 +18,10 @@ class History(Node, frozen=True):
     """The names and values that a group's earlier schemas have used. A schema file has no history.
 
     Attributes:
-        former_tags: The present tag of a class, by each that it had before.
-        removed_classes: The fields that each had.
-        removed_members: Their values, by the tag of the enum and their name.
+        former_tags: The present tag of each renamed class, by each tag that the class had before.
+        removed_classes: The names of the fields that each removed class had, by its tag.
+        removed_members: The values of removed enum members, by the enum's tag and the member's
+            name.
         retired_fields: The stored names that each class has lost, by its tag. Older clients still have them.
         has_converted: Whether earlier results or events may have a type that has since been converted.
         deleted_arguments: The retired parts of calls that the code has deleted; see `calls.retired`.

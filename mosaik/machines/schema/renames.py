@@ -40,7 +40,11 @@ Renames = Mapping[str, str]
 
 
 def find_renames(old: Schema, new: Schema, history: History) -> Renames:
-    """Map each renamed class's old tag to its new one. In a conflict, rows and results outrank queries."""
+    """Return the new tag of each class that was renamed between two schemas, by its old tag.
+
+    If the evidence conflicts, the classes in the state and in commands' results count before those
+    in queries' results.
+    """
     renames = _find(old, new, history, Role.STORED | Role.RETURNED)
     of_queries = _find(renamed_schema(old, renames), new, history, NAMED)
     return renames | {tag: it for tag, it in of_queries.items() if tag not in renames.values()}
@@ -68,7 +72,8 @@ def _find(old: Schema, new: Schema, history: History, roles: Role) -> dict[str, 
 def _only_in(schema: Schema, other: Schema, roles: Role) -> set[str]:
     """Return the tags of the classes that have one of `roles` in `schema`, but not in `other`.
 
-    An enum that stays does not count, because its values must keep their meaning in each role.
+    An enum that both schemas have does not count, because its values must keep their meaning
+    however it is used.
     """
     return {
         tag

@@ -55,7 +55,10 @@ def revision_of(spec: MachineSpec) -> int:
 
 @lru_cache(maxsize=16)
 def structure_of(spec: MachineSpec) -> bytes:
-    """Return a digest of a spec's version and schema, without its defaults. Members compare these."""
+    """Return a digest of a machine spec's version and schema, without its defaults.
+
+    Members compare these digests to find out whether they declare the same schema.
+    """
     contents = contents_of(spec)
     parts = spec.version, spec.schema, spec.is_of_machine, contents.schema, contents.marked
     return bytes(Digest.hash(_encode(parts)))

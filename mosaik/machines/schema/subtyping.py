@@ -35,7 +35,7 @@ CONTAINERS: Final[dict[str, frozenset[str]]] = {
 
 
 def uncovered(one: Type, other: Type) -> list[Alternative]:
-    """Return the alternatives of `one` that have a value which `other` does not allow.
+    """Return the members of the union `one` that allow some value which the union `other` does not.
 
     Classes count by their tags, whatever their fields are.
     """
@@ -71,9 +71,10 @@ def steps_of(generic: Container | Reference) -> list[str]:
 
 
 def matching_positions(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
-    """Yield the path of each position that two types share, and the alternatives that each has there.
+    """Walk two types in parallel, and yield each position's path with both types' union members there.
 
-    A container or generic class that both have is left out, and its arguments are positions of their own.
+    If both types have the same container or generic class at a position, it is left out there, and
+    its type arguments are yielded as positions of their own.
     """
     ours, theirs = _sole_generics(old), _sole_generics(new)
     shared = [(each, theirs[head]) for head, each in ours.items() if head in theirs]

@@ -1,4 +1,8 @@
-"""Give each kind of schema change a verdict and a message. The strictest of a change's roles decides."""
+"""Give each kind of schema change a verdict and a message.
+
+If the changed class is used in several ways, such as stored and returned, the strictest verdict
+applies.
+"""
 
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -378,8 +382,9 @@ _OF_LOG: Final = Role.STORED | Role.SENT | Role.RETURNED
 def judge(change: Change, version: int, default_flaw: Callable[[str, str], str]) -> SchemaChange:
     """Return a change's verdict and message, given the machine version in force.
 
-    `default_flaw` says why the default of a new field cannot stand for the earlier values, or returns "".
-    That is no part of the schema, because it calls the field's factory.
+    `default_flaw` says why the default of a new field cannot be filled into values that were
+    written earlier, or returns "". The schema cannot tell that, because it takes a call of the
+    field's factory.
     """
     flaw = default_flaw(*change.field) if change.kind is Kind.FIELD_ADDED else ""
     rules = [

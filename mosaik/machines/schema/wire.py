@@ -15,11 +15,12 @@ from mosaik.machines.schema.node import Node
 
 
 class Retirement(Node, frozen=True):
-    """The mark `Retired()` on an argument or a field; see `mosaik.machines.schema.calls.retired`.
+    """Describes an argument or field with `Retired()`; see `mosaik.machines.schema.calls.retired`.
 
     Attributes:
-        default: The only value that it may have, or nothing if it must be absent.
-        order: The fields of its record as they were declared, which is their order in a fingerprint.
+        default: The only encoded value that it may have, or empty bytes if it must be absent.
+        order: The fields of its call or class in declared order, which is their order in an
+            idempotency fingerprint.
     """
 
     default: bytes
@@ -40,9 +41,10 @@ class Slot(Node, frozen=True):
 
     Attributes:
         labels: Its scalars, containers and literals, with their constraints; see `mosaik.encoding.labels`.
-        enums: By the tag of each, what precedes its values in a `TextForm`, or "".
+        enums: For each enum by its tag, the prefix of its values in a `TextForm`, or "".
         items: The slots within its containers: "item", "key", "value", or a position in a tuple.
-        name: The stored name of a field whose key is another, as in a struct with ``rename``.
+        name: The field's stored name, if it is encoded under another key, as in a struct with
+            ``rename``.
         position: Its index among the fields of a record that is an array.
         default: The value that senders leave out, in hexadecimal, "None" if that is unknown, or "".
         is_optional: Whether it may be absent from its record, without having a default.
@@ -68,10 +70,10 @@ class Form(Node, frozen=True):
     """How calls encode one class. A generic class has one `Form` for each choice of type arguments.
 
     Attributes:
-        fields: Those of a record, by their keys in the encoding.
+        fields: The encoded types of the class's fields, by their keys in the encoding.
         is_model: Whether the record also lists its unset fields, as a Pydantic model does.
         values: The JSON of each member of an enum, by its stored name.
-        is_flag: Whether the enum also accepts combinations of those.
+        is_flag: Whether the enum also accepts combinations of its members.
     """
 
     fields: dict[str, ShortSlot] = {}

@@ -17,7 +17,10 @@ _NOTE: Final = "The query ran on node "
 
 
 def report_query_failure(port: CorePort, index: int, method: type, error: Exception) -> None:
-    """Record and log the exception, and note the node and the index on it for a caller in this process."""
+    """Count and log a query's exception.
+
+    Add the node and the log index to it as a note for a local caller.
+    """
     port.call_health.on_failure("query", name_of(method), error)
     with suppress(AttributeError, TypeError):  # It may be frozen.
         # The application may raise the same object again and again.
@@ -30,7 +33,7 @@ def report_query_failure(port: CorePort, index: int, method: type, error: Except
 
 
 def report_too_large(port: CorePort, commands: Sequence[object], error: FrameTooLarge) -> None:
-    """Record and log that one of these commands of this node's own callers was too large to submit."""
+    """Count and log that a command from one of this node's own callers was too large to submit."""
     methods = {name_of(each) for each in {*map(type, commands)}}
     method = methods.pop() if len(methods) == 1 else NO_NAME
     port.call_health.on_failure("command", method, error)

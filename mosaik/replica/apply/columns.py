@@ -30,7 +30,10 @@ class Commands(msgspec.Struct, gc=False):
 
 
 def to_columns(entries: Sequence[Entry[Any]]) -> list[Commands | Entry[Any]]:
-    """Join the consecutive commands of each term, and keep the other entries single."""
+    """Merge each run of consecutive command entries of one term into a `Commands`.
+
+    Keep other entries as is.
+    """
     joined: list[Commands | Entry[Any]] = []
     commands = None
     for run in runs_of(entries):

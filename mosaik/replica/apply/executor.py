@@ -1,7 +1,8 @@
 """The base classes that filter committed commands through the session table and apply the rest.
 
-`Executor` admits commands, which is the same on every replica and at the tip of a `Machine`'s leader.
-`ReplicaExecutor` adds what a `MachineKind` does with the other entries.
+`Executor` decides which commands run. That decision is the same on every replica, and on the leader
+of a `Machine` when it runs commands ahead of their commit. `ReplicaExecutor` adds what a
+`MachineKind` does with the entries that are not commands.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class Executor(ABC):
         return time.perf_counter() > until
 
     def _apply_next(self, chunk: Commands, start: int, until: float) -> list[Any]:
-        """Apply the entries from position ``start`` on that can share a call of `_apply_commands`."""
+        """Apply the entries from ``start`` on that one call of `_apply_commands` can handle together."""
         payloads = chunk.payloads[start:]
         stamp = stamp_of(payloads[0])
         caller = caller_of(stamp) if stamp else ""
@@ -87,7 +88,7 @@ class Executor(ABC):
         return self._apply_commands(entries, commands, until)
 
     def _apply_runs(self, entries: Commands, stamp: bytes, until: float) -> list[Any]:
-        """Apply commands that their sessions expect."""
+        """Apply consecutive commands that each have the next sequence number of their session."""
         encoded: dict[int, bytes] = {}
         commands = commands_in_runs(entries.payloads, stamp)
         results = self._apply_commands(entries, commands, until, encoded)
@@ -103,7 +104,7 @@ class Executor(ABC):
         return results
 
     def _apply_single(self, entry: Commands, until: float) -> list[Any]:
-        """Apply any other entry with a session header, unless the session table decides its outcome."""
+        """Apply one entry with a session header, unless the session table already decides its outcome."""
         header, command = _unwrap_first(entry)
         outcome = self._sessions.admit(header, entry.first, entry.times_ms[0])
         if outcome is not None:
@@ -127,9 +128,11 @@ class Executor(ABC):
         until: float,
         encoded: dict[int, bytes] | None = None,
     ) -> list[Any]:
-        """Return the results of admitted commands. A `VersionNotInForce` must be the only one.
+        """Run commands that the session table has admitted, and return their results.
 
-        ``encoded`` receives the encoding of each result but the atoms, by its position.
+        If a result is a `VersionNotInForce`, it must be the only result. ``encoded`` receives the
+        encoding of each result that is not a plain number, string or None, by the result's
+        position.
         """
 
     def _contexts(self, entries: Commands) -> Iterator[ApplyContext]:
@@ -143,7 +146,7 @@ class Executor(ABC):
 
 
 class ReplicaExecutor(Executor):
-    """The executor of a replica. The `Applier` calls it in log order, and decides when."""
+    """Applies committed entries on a replica. The `Applier` decides when, and calls it in log order."""
 
     @abstractmethod
     def start_cluster(self, context: ApplyContext, origin: int) -> None:
@@ -154,14 +157,14 @@ class ReplicaExecutor(Executor):
         """Apply any entry that is no command, given the versions in force before and after it."""
 
     def is_prepared(self, version: int) -> bool:
-        """Return True if no further entry is needed before a command or query of this version."""
+        """Return True if the state can serve calls of this version without waiting for a migration."""
         return True
 
     def discard_partial(self) -> None:
-        """Forget a change that spans several entries, if only its first ones were applied."""
+        """Discard a migration that spans several entries, if only its first entries were applied."""
 
     async def wait_until_whole(self) -> None:
-        """Return when there is no such change."""
+        """Wait until no migration that spans several entries is partly applied."""
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Freeing the expired keys of a group that gets no commands.
+"""Frees the expired idempotency keys of a group that gets no commands.
 
 Only an entry lets keys expire. A replica that went by its own clock could free a key that the next entry,
 stamped by a slower leader, still needs. So the leader of an idle group appends an entry that does nothing.
@@ -20,7 +20,10 @@ _LONGEST_PAUSE_MS: Final = 3_600_000
 
 
 class IdleExpiry:
-    """A timer that runs only while the keys take enough room. ``submit`` proposes a payload."""
+    """Makes an idle group's leader append an empty entry, so that expired idempotency keys are freed.
+
+    Its timer runs only while the keys take enough space to matter. ``submit`` proposes a payload.
+    """
 
     def __init__(
         self, port: CorePort, applier: Applier, submit: Callable[[bytes], asyncio.Future[Any]]
@@ -32,7 +35,7 @@ class IdleExpiry:
         self._timer: asyncio.TimerHandle | None = None
 
     def watch(self) -> None:
-        """Start the timer if that is worthwhile. Call it when entries have been applied."""
+        """Start the timer if the idempotency keys take enough space. Call this after entries were applied."""
         sessions = self._applier.sessions
         if self._timer is None and sessions.keys.page_bytes > sessions.store.threshold:
             self._timer = self._loop.call_later(
@@ -59,6 +62,6 @@ class IdleExpiry:
 
 
 def _ignore(outcome: asyncio.Future[Any]) -> None:
-    """After a failure, the next look tries again."""
+    """Retrieve and ignore a failed proposal's error. The timer's next run tries again."""
     if not outcome.cancelled():
         outcome.exception()

@@ -1,4 +1,4 @@
-"""The one place that chooses a `MachineKind`."""
+"""Chooses how a state machine is replicated: its `MachineKind`."""
 
 from typing import Protocol, runtime_checkable
 
@@ -15,7 +15,7 @@ class _HasKind(Protocol):
 
 
 def kind_of(machine: AnyMachine) -> MachineKind:
-    """Return a new kind for a machine. Raise `ConfigError` if its versions cannot be recorded."""
+    """Return a new `MachineKind` for a machine. Raise `ConfigError` if the log cannot record its schemas."""
     if isinstance(machine, _HasKind):
         return machine._mosaik_kind()  # pyright: ignore[reportPrivateUsage]
     return ReplayKind(machine)

@@ -34,7 +34,7 @@ _RELAPSE_SECONDS: Final = 600.0
 
 
 class ApplyLag:
-    """Measures the apply lag, and judges whether this member could serve as the leader."""
+    """Measures how far this member's state machine is behind its log, and whether it should stop leading."""
 
     def __init__(self, port: CorePort, applier: Applier) -> None:
         self._port = port
@@ -50,7 +50,7 @@ class ApplyLag:
         self._timer: asyncio.TimerHandle | None = None
 
     def seconds(self) -> float:
-        """Return the apply lag."""
+        """Return for how many seconds the oldest unapplied entry has been committed and stored here."""
         samples = self._samples
         while samples and samples[0][0] <= self._applier.applied:
             samples.popleft()
@@ -59,8 +59,9 @@ class ApplyLag:
     def is_behind(self) -> bool | None:
         """Return True if the state is being restored or is far behind the log, and None if that is unknown.
 
-        A member that has just started does not know how much of its log is committed. When it does, it may
-        have to replay all of that, so it counts as behind after a much shorter time.
+        A member that has just started does not know how much of its log is committed. Once it
+        knows, it may have to replay all of the committed entries, so it counts as behind after a
+        much shorter time.
         """
         limit = LAG_SECONDS if self._has_caught_up else self._port.settings.heartbeat_interval
         if self._applier.is_rebuilding or self.seconds() > limit:
@@ -68,7 +69,11 @@ class ApplyLag:
         return False if self._has_caught_up else None
 
     def should_hand_over(self) -> bool:
-        """Return True at a leader that has been behind for a heartbeat. A brief restore needs no move."""
+        """Return True if this leader's state has been behind its log for a heartbeat interval.
+
+        The leader should then transfer its leadership. A restore that is over sooner needs no
+        transfer, and a lag that leading itself has caused would only move to the next leader.
+        """
         due = self._leads_behind_since + self._port.settings.heartbeat_interval
         return (
             self._loop.time() >= due and bool(self.is_behind()) and not self._is_caused_by_leading()
@@ -86,7 +91,7 @@ class ApplyLag:
         return f"this member's state is {seconds:.1f} s behind its log; use another member"
 
     def poll(self) -> None:
-        """Take a sample, and make sure of another call for as long as the state is behind."""
+        """Note how far the log could be applied now, and schedule another poll while the state is behind."""
         port, view, applied = self._port, self._port.view, self._applier.applied
         if view is None or port.fenced.value:  # Nothing is applied, and the status says why.
             self.reset()

@@ -15,14 +15,23 @@ class RowStorage(NamedTuple):
 
 
 class Paging(Protocol):
-    """The rows of a machine. The pages of a checkpoint are not overwritten while its ``pins`` exist."""
+    """Keeps a machine's rows in a page file, and takes checkpoints of that file.
+
+    The pages of a checkpoint are not overwritten while the objects in its ``pins`` list exist.
+    """
 
     def use(self, file: PageFile | None, memory: int) -> None:
-        """From the next reset or restore on, keep all but ``memory`` bytes of rows in a file, if any."""
+        """From the next reset or restore on, keep the rows in ``file``, with at most ``memory`` bytes cached.
+
+        If ``file`` is None, keep all rows in memory.
+        """
         ...
 
     def checkpoint(self, pins: list[object]) -> Iterator[bytes]:
-        """Capture the state as ``snapshot`` does. The chunks name pages, and iterating writes those."""
+        """Capture the state as ``snapshot`` does, but return chunks that list the rows' pages, not the rows.
+
+        Iterating over the chunks writes those pages to the file.
+        """
         ...
 
     def resume(self, chunks: Iterator[bytes], pins: list[object]) -> None:

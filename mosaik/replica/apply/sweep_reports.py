@@ -18,11 +18,11 @@ class SweepReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         kind: ``"index"``, ``"backfill"``, ``"deletion"`` of retired values, or ``"check"`` of the rows
             against a new schema. Only the leader reports a check. Later releases may add kinds.
-        name: That of the index or the backfill, or for a deletion of the attribute.
+        name: The name of the index or backfill. For a deletion, the name of the attribute.
         done: The rows that it has visited.
         total: The rows that it expects to visit. Commands may add and remove some meanwhile.
-        fault: Why it is stopped, with the key of the row, which the monitoring endpoint withholds. Empty
-            while it runs.
+        fault: Why the work has stopped, or an empty string while it runs. The text has the key of
+            the row at fault, which the monitoring endpoint withholds.
     """
 
     kind: str

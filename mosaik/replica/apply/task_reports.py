@@ -44,9 +44,9 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
         failures: The runs that raised or timed out, since an operator last retried it.
         lost_runs: The consecutive runs during which the leader vanished.
         key: The key that was passed to `Task.using`, or None.
-        queue: Likewise, the queue.
+        queue: The queue that was passed to `Task.using`, or None.
         error: The last error as "Class: text", or an empty string. It may contain application data.
-        error_node: The member on which that was raised, or an empty string.
+        error_node: The member on which that error was raised, or an empty string.
         error_index: The log index of the command that the task returned, if that has failed. Otherwise None.
         error_frames: The error's `RemoteTraceback.frames`. They are empty for an operator with a
             `Credential`, and if the tasks took more than 16 MiB at the time.
@@ -75,13 +75,13 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskFunctionReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The tasks of one function.
+    """The numbers of one task function's waiting, running and failed tasks.
 
     Attributes:
         name: The function's name.
-        waiting: See `TaskCounts`.
-        running: See `TaskCounts`.
-        failed: See `TaskCounts`.
+        waiting: Its tasks that are neither running nor failed.
+        running: Its tasks that are running.
+        failed: Its tasks that wait for an operator to retry or cancel them.
         overdue_seconds: The age of its oldest due task that is next in line, even if it is paused or held.
         paused: Why none of them starts, or an empty string: ``"operator"``, ``"crashes"`` if one has killed
             leaders, or ``"full"`` if there is no room to keep more of its failed commands.
@@ -105,9 +105,10 @@ class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):
         held: True from a restore or a forced recovery until `Tasks.release`.
         overdue_seconds: The longest time for which a due task has been waiting for a slot, or directly behind
             the running task of its queue. Paused, held and unknown tasks are left out.
-        size: The bytes that count towards the limit.
+        size: The bytes that all tasks count towards their size limit.
         max_size: That limit, at which a command that enqueues a task fails.
-        functions: The same for up to 256 functions, the paused ones first.
+        functions: The counts of each task function, for up to 256 functions, with the paused ones
+            first.
     """
 
     waiting: int
@@ -121,11 +122,11 @@ class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskHealth(NamedTuple):
-    """The counts, and one example of each kind of trouble.
+    """The numbers of tasks, and one example of each kind of problem with tasks, for the status.
 
     Attributes:
-        failed: Preferably one that had a queue.
-        failed_periodic: A periodic task whose last run has failed, and which goes on.
+        failed: A failed task. One that belongs to a queue is preferred.
+        failed_periodic: A periodic task whose last run has failed, and whose schedule continues.
     """
 
     counts: TaskCounts

@@ -136,7 +136,11 @@ class Watchers:
         self._make_error: Callable[[], GroupTerminated] | None = None
 
     async def read(self, request: EventRequest, push: Push | None = None) -> EventPage:
-        """Serve a request; see `Group.read_events`. The result follows the parts that ``push`` took."""
+        """Return a page of events for a request; see `Group.read_events`.
+
+        While the request waits, new events are offered to ``push``, if given. The page continues
+        after those.
+        """
         since, scope = request.since, _scope_of(request)
         history = await self._history(confirm=since is None)
         if since is None:
@@ -176,7 +180,7 @@ class Watchers:
         return (await self._history_to_scan(since, confirm=True)).read(request, since, scope)
 
     async def _history_to_scan(self, since: int, *, confirm: bool = False) -> EventHistory:
-        """Like `_history`, but also wait until the events after ``since`` may be scanned."""
+        """Return the event history once it is readable and this turn may scan the events after ``since``."""
         history = await self._history(confirm=confirm)
         if history.revision > since:
             await self._budget.spend(history.count_after(since))
@@ -198,7 +202,7 @@ class Watchers:
         return history
 
     async def _wait(self, history: EventHistory, waiter: _Waiter) -> tuple[int, bool]:
-        """Wait for a match that is not pushed, or for the timeout.
+        """Wait for a matching event that cannot be pushed to the request, or for the request's timeout.
 
         Return the revision after which to continue, and whether a read barrier was passed.
         """
@@ -263,7 +267,7 @@ class Watchers:
         self._scanned = history.revision
 
     def on_applied(self) -> None:
-        """Push the new events to the requests that match them, or wake those."""
+        """Push newly applied events to the waiting requests that match them, or else wake those requests."""
         history = self._events if self._index else None
         if history is None or history.revision == self._seen:
             return

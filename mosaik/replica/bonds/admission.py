@@ -30,7 +30,10 @@ NO_TICKET: Final = "no valid ticket for this group"
 
 
 class _Verdict(NamedTuple):
-    """The verdict on one version of an entry. It holds until the Unix time ``until``."""
+    """Whether one version of a peer's signed entry has valid tickets.
+
+    It holds until the Unix time ``until``.
+    """
 
     entry: SignedPeerEntry
     allowed: bool
@@ -38,7 +41,7 @@ class _Verdict(NamedTuple):
 
 
 class Admission:
-    """The ticket check of one group, with a cache of its verdicts. A change of keys empties it."""
+    """Checks peers' tickets for one group, and caches the results until they expire or the keys change."""
 
     def __init__(self, config: GroupConfig, on_keys_changed: Callable[[], None]) -> None:
         self._config = config

@@ -35,7 +35,10 @@ _NOT_SET: Final = "not set"
 
 
 class Comparisons:
-    """The comparisons of one group with others of its family. ``timeout`` is in seconds per frame."""
+    """Finds peers that run the same machine and key as one group, but with other settings, and compares them.
+
+    ``timeout`` is the seconds to wait for each frame.
+    """
 
     def __init__(self, node: HostNode, config: GroupConfig, timeout: float) -> None:
         self._node = node
@@ -47,7 +50,11 @@ class Comparisons:
         self._new_mismatches: list[GroupMismatch] = []
 
     def other_group(self, signed: SignedPeerEntry) -> Digest | None:
-        """Return the group of this family that a peer lists instead of this one, if any."""
+        """Return the id of a similar group that a peer lists instead of this group, or None.
+
+        A similar group is one of the same *family*: it has the same machine and key, but other
+        settings.
+        """
         family, groups = self._config.family, signed.entry.groups
         # Searching the encoded entry is much faster than going through up to 1024 ids.
         if self._config.group_id in groups or family not in signed.raw:
@@ -55,7 +62,7 @@ class Comparisons:
         return min((group for group in groups if group.endswith(family)), default=None)
 
     def pending(self) -> list[SignedPeerEntry]:
-        """Return the peers that list another group of this family and have not been compared."""
+        """Return the peers that seem to run this group with other settings, and were not compared yet."""
         listed = {
             (signed.entry.peer, group): signed
             for signed in self._node.peers()
@@ -77,7 +84,7 @@ class Comparisons:
         return Handshake(self._config, self._node.peer, self._node.network_id, other)
 
     async def initiate(self, link: Link, other: Digest) -> None:
-        """Compare with a dialled peer whose tickets this node accepts, and close the link.
+        """Exchange group settings with a dialled peer whose tickets this node accepts, and close the link.
 
         It raises as `Handshake.initiate` does.
         """
@@ -96,7 +103,9 @@ class Comparisons:
         self._record(link.remote, other, theirs.components)
 
     async def answer(self, link: Link, other: Digest, *, admitted: bool) -> None:
-        """Compare with an initiator that has proved the key, and close the link.
+        """Exchange group settings with a peer that has dialled this node and proved the key.
+
+        Then close the link.
 
         ``admitted`` is True if this node accepts the initiator's tickets.
         """

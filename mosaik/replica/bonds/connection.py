@@ -90,8 +90,9 @@ class _Timing(NamedTuple):
 class SharedConnection:
     """A link that carries the bonds of many groups with one peer, after a first handshake on it.
 
-    ``entry`` is the newest that the peer has sent. ``turns`` holds the groups that want to dial; see
-    `BondPacer`. ``handshakes`` is held during an outgoing handshake.
+    ``entry`` is the newest signed entry that the peer has sent. ``turns`` queues the groups that
+    want to dial on this connection; see `BondPacer`. The semaphore ``handshakes`` limits the
+    outgoing handshakes.
     """
 
     def __init__(self, link: Link, entry: SignedPeerEntry, host: ConnectionHost) -> None:
@@ -172,7 +173,7 @@ class SharedConnection:
             self._schedule()
 
     def release(self, stream: Link) -> None:
-        """Stop monitoring a bond whose stream has closed. The last one closes the connection."""
+        """Stop monitoring a bond whose stream has closed. Close the connection if that was its last bond."""
         self._forget(stream)
         if not self._bonds:
             self.streams.close(CloseReason.SUCCESS, "the last bond has ended")

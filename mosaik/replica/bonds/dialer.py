@@ -42,7 +42,10 @@ _FAILURE_MEMORY: Final = 0.02
 
 
 class DialLimit:
-    """The dial limit of one address of one peer. ``turn`` is held during a dial and its handshake."""
+    """Lets only one group at a time dial one address of a peer, and remembers a recent failure.
+
+    The lock ``turn`` is held during a dial and its handshake.
+    """
 
     def __init__(self) -> None:
         self.turn: Final = asyncio.Lock()
@@ -63,7 +66,7 @@ _SETTLE_POLL: Final = 0.05
 
 
 class BondPacer:
-    """The turns of one group's dials on shared connections.
+    """Makes one group wait for its turn to dial on a shared connection, so that not all groups start at once.
 
     ``view`` returns None while the replica's log is not open. The peers in ``unheard`` have sent
     nothing on their newest bond, so their log may not be open yet.
@@ -85,7 +88,11 @@ class BondPacer:
 
     @contextlib.asynccontextmanager
     async def turn(self, queue: TurnQueue, peer: PeerId) -> AsyncGenerator[None]:
-        """Wait for a turn to dial ``peer``. If the block forms a bond, the turn outlasts it."""
+        """Wait for this group's turn to dial ``peer``.
+
+        If the block forms a bond, the group keeps the turn until the work that the new bond causes
+        is over.
+        """
         started = self._waiting[peer] = asyncio.Event()
         if peer in self._exempt:
             started.set()
@@ -100,7 +107,7 @@ class BondPacer:
             self._end_when_settled(queue, started.set, peer)
 
     def exempt(self, peer: PeerId) -> None:
-        """Let the next dial of ``peer`` skip the queue, because it completes the mesh."""
+        """Let the next dial of ``peer`` skip the queue, because the group needs it to connect all members."""
         self._exempt.add(peer)
         if peer in self._waiting:
             self._waiting[peer].set()
@@ -120,7 +127,7 @@ class BondPacer:
             queue.remove(wake)
 
     def _is_settling(self, peer: PeerId) -> bool:
-        """Return True if the bond with ``peer`` is about to cause work, or is causing it."""
+        """Return True while a new bond with ``peer`` will likely cause a bootstrap, election or catch-up."""
         bonded, view = self._bonded(), self._view()
         if peer not in bonded:
             return False

@@ -53,7 +53,7 @@ _CROSSING_WINDOW: Final = 2.0
 
 
 class PeeredGroup(Protocol):
-    """The callback of a group's mesh. `Peering` lies below the meshes, and knows nothing else of them."""
+    """What `Peering` needs from a group's `Mesh`. It is a protocol because `Mesh` depends on `Peering`."""
 
     def reconcile(self) -> None:
         """Examine the catalog again, because a change concerns this group."""
@@ -90,7 +90,7 @@ class Peering:
         return connection if connection is not None and connection.is_usable else None
 
     def connection_of(self, link: Link) -> SharedConnection | None:
-        """Return the open connection of which ``link`` is a stream, if it is one."""
+        """Return the shared connection that carries the stream ``link``, or None if there is none."""
         return self._connections.get(link.multiplexer) if isinstance(link, Substream) else None
 
     def share(self, link: Link, entry: SignedPeerEntry) -> SharedConnection:
@@ -116,7 +116,10 @@ class Peering:
         return self._groups.keys()
 
     def require_room(self, running: int) -> None:
-        """Raise `GroupError` unless the entry can list one group more than the ``running`` ones."""
+        """Raise `GroupError` if this node, which runs ``running`` groups, cannot join another one.
+
+        The node's discovery entry lists all its groups, and the size of that entry is limited.
+        """
         remedy = "close a group, or spread the groups over more nodes"
         if running >= MAX_GROUPS:
             raise GroupError(f"a node can run at most {MAX_GROUPS} groups; {remedy}")
@@ -194,7 +197,7 @@ class Peering:
 
 
 def _concerned(old: PeerEntry | None, new: PeerEntry) -> Iterable[Digest]:
-    """Return the groups for which a change of an entry may make its peer reachable or not."""
+    """Return the groups that must look at a peer again, because its entry changed from ``old`` to ``new``."""
     if old is None:
         return new.groups
     if (old.addresses, old.version.start_ms) != (new.addresses, new.version.start_ms):

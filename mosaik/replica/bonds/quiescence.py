@@ -53,7 +53,7 @@ _IDLE_HEARTBEATS: Final = 2.0
 
 
 class Quiescence:
-    """The decision whether one replica's timers run.
+    """Decides when the timers of one replica stop, because its group is idle or must wait to campaign.
 
     Args:
         bonds: The group's bonds.
@@ -64,9 +64,10 @@ class Quiescence:
     Attributes:
         is_quiescent: The core's timers are stopped. Its next step must begin with `restart_timers`.
         is_waiting: The timers are stopped until this replica's turn to campaign.
-        is_queued: It is quiescent although it has lost a peer. Requests must wait for the next step,
-            or they could be forwarded to a silent leader.
-        check_at: The time from which every turn must end with `check`.
+        is_queued: The replica is still quiescent although it has lost a peer, because it waits for
+            its turn to fail over. Requests must wait for the next step, or they could be forwarded
+            to a silent leader.
+        check_at: The loop time from which every turn of the driver must end with a call of `check`.
     """
 
     def __init__(
@@ -98,8 +99,9 @@ class Quiescence:
     def check(self, core: Consensus | None, config: ConsensusConfig, now: float) -> float | None:
         """Become quiescent if possible, and answer a leader's `Quiesce`.
 
-        Returns the loop time of the core's next step if the replica has just become quiescent. ``core``
-        is None if there is none or it has inputs waiting.
+        If the replica has just become quiescent, return the loop time of the core's next step.
+        Otherwise return None. Pass None as ``core`` if no core is attached, or if inputs are
+        waiting for the core.
         """
         if self.is_queued:
             self._request_step()  # A request or a message has caused this turn.
@@ -125,7 +127,11 @@ class Quiescence:
         return until
 
     def on_peer_lost(self, peer: PeerId, config: ConsensusConfig) -> None:
-        """Step the core, now or in this group's turn, because a bond has ended or is silent."""
+        """Step the core, because the bond with ``peer`` has ended or is silent.
+
+        A quiescent replica that still has a quorum first waits for its turn, so that the failure of
+        one node does not wake all groups at once.
+        """
         if not self.is_quiescent or self._lost not in (None, peer) or not self._has_quorum(peer):
             self._request_step()
         elif self._lost is None:
@@ -137,7 +143,7 @@ class Quiescence:
         return sum(map(self._bonds.contains_peer, remaining)) >= self._needed
 
     def _is_failover_over(self, core: Consensus | None) -> bool:
-        """Leave the queue and return True if there is a leader other than the lost peer."""
+        """Leave the node's failover queue and return True, if a leader other than the lost peer is online."""
         view = core.view if core is not None else None
         if view and view.online and view.leader and view.leader.peer != self._lost:
             self._end_failover()
@@ -183,8 +189,9 @@ class Quiescence:
     def is_late_reply(self, envelope: Envelope, view: View | None) -> bool:
         """In a quiescent group, return True for a reply to this leader's last heartbeats.
 
-        It is dropped. If a leader waited for these replies instead, an overloaded node, whose round
-        trips exceed the heartbeat interval, could never shed the load of its heartbeats.
+        The caller drops such a reply. If a leader waited for these replies instead, an overloaded
+        node, whose round trips exceed the heartbeat interval, could never shed the load of its
+        heartbeats.
         """
         reply = envelope.body
         if not self._is_leader or view is None or not isinstance(reply, AppendEntriesReply):
@@ -193,7 +200,7 @@ class Quiescence:
         return reply.success and reply.counted and position == _position(view)
 
     def on_message(self, bond: Bond, message: Quiesce | Wake) -> None:
-        """Handle a peer's message."""
+        """Handle a leader's offer to become quiescent, or a peer's notice that it is awake."""
         if isinstance(message, Quiesce):
             self._decline()
             self._offer, self.check_at = (bond, message), -inf
@@ -207,7 +214,7 @@ class Quiescence:
             self._request_step()
 
     def restart_timers(self) -> Resumed:
-        """Return the first input for a step of a core that is quiescent, or waits to campaign."""
+        """Return the input that restarts the core's timers. A quiescent replica also wakes its peers."""
         return self._resume() if self.is_quiescent else Resumed(())
 
     def _resume(self) -> Resumed:
@@ -229,7 +236,11 @@ class Quiescence:
         self._leave_elections()
 
     def must_wait_to_campaign(self, view: View, peer: PeerId, config: ConsensusConfig) -> bool:
-        """Enter or leave the node's queue of elections after a step. Return True if the timers must stop."""
+        """Return True if the core's timers must stop until it is this replica's turn to campaign.
+
+        The driver calls this after a step. It adds the replica to the node's queue of elections, or
+        removes it.
+        """
         elections = self._peering.elections
         if view.leader is not None or not _can_win(view, peer, self._bonds):
             self._leave_elections()

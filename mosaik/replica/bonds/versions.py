@@ -6,7 +6,7 @@ can read each other's range.
 
 An unknown message ends the bond. So a new one needs a new version, or a field in the handshake that
 announces it. A new form of log entry needs a new version, and waits until the whole group speaks that
-version; see `mosaik.replica.apply.versions.protocol`. ``docs/reference/upgrades.md`` has the rules.
+version; see `mosaik.replica.apply.versions.protocol`. ``docs/how-to/upgrade-mosaik.md`` has the rules.
 """
 
 from __future__ import annotations

@@ -350,7 +350,7 @@ class ConsensusConfig:
         return type(self)(**{f.name: getattr(self, f.name) for f in fields(self)} | changes)
 
     def with_settings(self, settings: GroupSettings | None) -> Self:
-        """Return the values in force in a group whose log records ``settings``."""
+        """Return a copy with the values that are in force in a group whose log contains ``settings``."""
         limits = (settings.key_limits if settings else None) or DEFAULT_KEY_LIMITS
         changes: dict[str, Any] = {
             "max_idempotency_keys": limits.count,
@@ -380,7 +380,7 @@ class ConsensusConfig:
         return self._replace(**{"heartbeat_jitter": jitter, "bootstrap_expect": None, **changes})
 
     def settings(self) -> GroupSettings:
-        """Return the values that the log of a reconfigured group records."""
+        """Return these parameters in the form in which the log of a reconfigured group stores them."""
         timeouts = Timeouts(*(getattr(self, name) for name in Timeouts.__struct_fields__))
         return GroupSettings(
             self.max_voters,
@@ -418,7 +418,11 @@ class ConsensusConfig:
         return {name: _format_component(getattr(self, name)) for name in _IN_GROUP_ID}
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
-        """Return the core's form of these settings. A ``volatile`` store dies with the process."""
+        """Return these settings in the form that the consensus core takes.
+
+        ``group`` is the group id. ``volatile`` is True if the store loses its data when the process
+        dies.
+        """
         preference = self.leadership
         return Parameters(
             group=group,
@@ -504,7 +508,7 @@ class ConsensusConfigBuilder:
         return self._with(idempotency_period=value)
 
     def with_read_lease(self, value: Seconds) -> Self:
-        """Set for how long after a strong query a member serves further ones without a message."""
+        """Set the read lease: how long after a strong query a member serves others without a message."""
         return self._with(read_lease=value)
 
     def with_dead_voter_timeout(self, value: Seconds) -> Self:
@@ -520,11 +524,15 @@ class ConsensusConfigBuilder:
         return self._with(auto_upgrade=value)
 
     def with_allow_unserved_logs(self, value: bool) -> Self:
-        """Set whether this node bootstraps beside a related log whose group it has not joined."""
+        """Set whether this node may bootstrap the group although its store has the log of a related group.
+
+        That is a log with commands and the same key or machine, whose group this node has not
+        joined.
+        """
         return self._with(allow_unserved_logs=value)
 
     def with_safe_mode(self, value: bool) -> Self:
-        """Set whether this node, as the leader, holds the timers of a `Machine` and refuses upgrades."""
+        """Set whether this node, as the leader, runs no timer or task of a `Machine` and refuses upgrades."""
         return self._with(safe_mode=value)
 
     def with_task_grace_period(self, value: Seconds) -> Self:
@@ -557,7 +565,10 @@ def with_validators(
 
 
 def shown_components(components: Mapping[str, str]) -> dict[str, str]:
-    """Return components for readers without the key, who could derive it from a validator's signature."""
+    """Return the components of a group id with the validators' signatures shortened, for display.
+
+    A reader could compute a key from `GroupKey.from_validator` from a complete signature.
+    """
     return {
         name: value[:SHORT_LENGTH] if name.startswith("ticket.") else value
         for name, value in components.items()

@@ -45,7 +45,11 @@ CallerName = Annotated[str, Meta(pattern=rf"\A[{NAME_CHARACTERS}]{{1,{MAX_NAME}}
 
 
 class Claims(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What a credential states. ``expires`` is a Unix time. The two digests are the issuing key's."""
+    """What a credential states about its holder; `Credential` describes the fields.
+
+    ``expires`` is a Unix time in seconds. ``issuer`` and ``lineage`` identify the group key that
+    issued it.
+    """
 
     name: CallerName
     role: Role
@@ -66,7 +70,7 @@ _parts_codec: Final[Codec[tuple[bytes, Digest, PeerId]]] = PlainCodec(tuple[byte
 
 
 def encode_claims(claims: Claims) -> bytes:
-    """Encode claims, or raise `CodecError`. Those without ``allow`` end before that field."""
+    """Encode claims, or raise `CodecError`. If ``allow`` is empty, the last two fields are left out."""
     fields: Any = msgspec.structs.astuple(claims)
     return claims_codec.encode(fields if claims.allow else fields[:-2])
 

@@ -1,4 +1,4 @@
-"""Which groups and streams of a node accept which key, so that a rotation can tell what it leaves open."""
+"""Tracks which groups and streams of a node accept which key, to find what an old key still opens."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -8,23 +8,26 @@ from mosaik.replica.identity.key import GroupKey
 
 
 class KeyUse(NamedTuple):
-    """A group or an end of a stream. ``accepted`` has its keys, the newest first."""
+    """A group, or one end of a stream, with the keys that it accepts, the newest first."""
 
     name: str
     accepted: tuple[GroupKey, ...]
 
     def must_precede(self, new: GroupKey) -> bool:
-        """Return True if a group may not finish its rotation to ``new`` while this accepts an older key.
+        """Return True if this must drop its old key before a group can finish rotating to ``new``.
 
-        Two groups must not wait for each other. So one that is in the middle of the same rotation
-        holds up only the groups from whose key its own is derived.
+        Two groups must not wait for each other. So a group that is in the middle of the same
+        rotation delays only the groups from whose key its own key is derived.
         """
         newest = self.accepted[0]
         return newest.generation < new.generation or new.lineage in newest.derived_from
 
 
 class KeyUses:
-    """The uses of one node, indexed so that a group's status does not visit all other groups."""
+    """The `KeyUse` of every group and stream on one node.
+
+    They are indexed by key, so that one group's status need not visit all other groups.
+    """
 
     def __init__(self) -> None:
         #: By each of the key's `_lineages`, the oldest accepted generation, and the owner.
@@ -47,12 +50,18 @@ class KeyUses:
                 del self._uses[lineage]
 
     def before(self, new: GroupKey) -> Iterator[KeyUse]:
-        """Yield what a predecessor of ``new``, or of the key from which it is derived, still opens."""
+        """Yield the groups and streams that still accept a key of an earlier generation than ``new``.
+
+        That includes all whose keys are derived from the same original key as ``new``.
+        """
         for generation, uses in self._uses.get(_lineages(new)[0], {}).items():
             if generation < new.generation:
                 yield from uses.values()
 
 
 def _lineages(key: GroupKey) -> tuple[Digest, ...]:
-    """Return the lineages from the original key to this one. A rotation may begin at any of them."""
+    """Return the lineage of ``key``, preceded by the lineages of the keys from which it is derived.
+
+    A rotation may begin at any of these keys.
+    """
     return (*key.derived_from, key.lineage)

@@ -82,7 +82,7 @@ async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> Une
 
 
 async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
-    """Return the first refusal of these searches."""
+    """Run the searches one after another, and return the first error that forbids a bootstrap, or None."""
     for search in searches:
         if (refusal := await search()) is not None:
             return refusal
@@ -92,7 +92,11 @@ async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
 async def list_until_answered(
     config: GroupConfig, url: str, section: str, call: Callable[[], Awaitable[T]]
 ) -> T:
-    """Try until the store answers. An outage that takes all data directories may affect it too."""
+    """Await ``call``, which lists the store at ``url``, and retry until it succeeds.
+
+    The search must not give up: an outage that destroys all data directories may affect that store
+    too. ``section`` is the table of the configuration file that sets the URL.
+    """
     backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
     timeout = _LIST_TIMEOUT
     while True:

@@ -49,7 +49,10 @@ _MAX_READ_AHEAD: Final = 4 * 1024 * 1024
 
 
 def slow_write_timeout(election_timeout: float) -> float:
-    """Return when a write is slow: so early that a handover ends before an election would have."""
+    """Return the seconds after which a write counts as slow.
+
+    That is early enough for a handover of leadership to end before an election would have.
+    """
     return min(max(election_timeout / 2, _MIN_SLOW_WRITE), WRITE_STALL_TIMEOUT)
 
 
@@ -68,7 +71,9 @@ class AsyncLog(Protocol):
 
 
 class LogIO:
-    """The I/O of one consensus core on one open log. Completions after `detach` are ignored.
+    """Performs the writes and reads of one consensus core on one open log.
+
+    Operations that complete after `detach` are ignored.
 
     Args:
         on_persisted: Called with a write's sequence number when the write is durable.
@@ -171,7 +176,7 @@ class LogIO:
             self._set_blocked("disk_full", str(error))
 
     def retry(self) -> None:
-        """End the pause after a refused write, if there is one."""
+        """Have the core retry now a write that a full disk has refused, if there is such a write."""
         if self._retry is not None and not self._detached:
             (sequence, timer), self._retry = self._retry, None
             timer.cancel()

@@ -35,7 +35,7 @@ class _UnreadableSnapshot(Exception):
 
 
 class LogRepair:
-    """The repairs of one group's log. ``applied`` returns the last index in the machine's state."""
+    """Repairs corrupt entries in one group's log. ``applied`` returns the machine's last applied index."""
 
     def __init__(
         self,
@@ -57,9 +57,10 @@ class LogRepair:
         self._pruned: set[tuple[int, int]] = set()
 
     async def run(self, index: int) -> bool:
-        """Return True if the log is worth opening again as it is, and False to give the entry up.
+        """Try to repair or prune the corrupt entry at ``index``.
 
-        Raises the fault of the snapshot, if giving up would need that snapshot.
+        Return True if the log should be opened again as it is, and False if the entry must be given
+        up. If giving it up would need a snapshot that is unusable, raise that snapshot's error.
         """
         if not index:
             return False  # Index 0 is metadata.
@@ -101,8 +102,8 @@ class LogRepair:
     async def _prune(self, index: int, held: int) -> bool:
         """Prune the log up to its snapshot. Return True if that may have removed the corrupt entry.
 
-        The entries up to ``held`` are known to have another copy than the snapshot. Raises
-        `_UnreadableSnapshot` if the prune would need a snapshot that cannot be read.
+        The entries up to the index ``held`` are known to exist elsewhere than in the snapshot.
+        Raises `_UnreadableSnapshot` if pruning would need a snapshot that cannot be read.
         """
         with contextlib.suppress(StorageError):  # The next attempt to open the log reports it.
             opened = await self._open_store()

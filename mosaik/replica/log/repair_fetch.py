@@ -54,7 +54,7 @@ RepairReader = Callable[[int, int, EntriesCallback], None]
 
 
 def has_intact_log(view: View) -> bool:
-    """Return True if a running replica has entries, and has given up none of them as suspect."""
+    """Return True if a running replica has log entries, and lost none to corruption or a failed store."""
     return view.last_index > 0 and not view.suspect_index
 
 
@@ -145,12 +145,16 @@ class RepairFetcher:
         return [bond for bond in self._bonds if self._last_seen.get(bond, -math.inf) >= recent]
 
     def can_replace(self, covered: int) -> bool:
-        """Return True if a participating peer has the entries from the requested one to ``covered``."""
+        """Return True if a peer with an intact log has all entries from the corrupt one to ``covered``."""
         ends = [self._holders.get(index, ()) for index in (self._first, covered)]
         return any(all(bond in holders for holders in ends) for bond in self._participants())
 
     async def wait_until_timeout(self, covered: LogId | None = None) -> None:
-        """Return when it is time to give up. ``covered`` is the last entry of a lost snapshot."""
+        """Wait until it is time to give up the repair of the requested entry.
+
+        ``covered`` is the last entry of a lost snapshot that included the corrupt entry, if there
+        is one.
+        """
         clock = asyncio.get_running_loop().time
         end, remaining = clock() + MAX_WAIT, PEER_WAIT
         self._have_pruned.clear()

@@ -1,7 +1,7 @@
 """Finding the members whose logs are on the same server as this node's. They fail together.
 
-Those in the same tables are found by their logs, even if they are stopped. Those in other
-schemas or databases are found by a lock that their session holds.
+A member that uses the same tables is found by its log, even if it is stopped. A member in another
+schema or database is found by a lock that its database session holds.
 """
 
 import asyncio
@@ -30,7 +30,10 @@ _warned: Final[WeakSet[EngineStore]] = WeakSet()
 
 
 async def watch_shared_server(opened: OpenedLog, state: GroupState) -> None:
-    """Keep ``state.server_peers`` current while the log is open, and warn when it first has any."""
+    """Keep ``state.server_peers`` up to date with the members whose logs share this node's database server.
+
+    Warn when the first such member is found.
+    """
     store, group = opened.store, opened.identity.group
     if not isinstance(store.remote, HasSiblings):
         return

@@ -1,6 +1,7 @@
-"""The one exception to the rule that a key from a validator needs a validator.
+"""Lets an existing group keep running although it has a key from a validator, but no validator.
 
-0.14 ran such groups. A validator would change their id, so a replica that already has a durable log keeps
+Such a group is *unprotected*, because others may be able to compute its key. mosaik 0.14 ran such
+groups. Adding a validator would change their id, so a replica that already has a durable log keeps
 running, and reports the problem ``key_without_validator``. No new log is created for such a group.
 
 The manifest tells whether there is a log, so that a refusal leaves the store unopened. Only a node that has a

@@ -16,12 +16,12 @@ from mosaik.replica.sessions.keys.shares import Limit
 #: How long an unused session is kept, in milliseconds of log time: one day.
 SESSION_MS: Final = 24 * 60 * 60 * 1000
 MAX_KEYS: Final = DEFAULT_KEY_LIMITS.count
-#: A session's result is dropped once newer ones have this many bytes.
+#: A session's cached result is dropped once newer results take this many bytes.
 MAX_RESULT_BYTES: Final = 4 * 1024 * 1024
 
 
 def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
-    """Return the limits for the entry that follows those of ``metadata``."""
+    """Return the limits on idempotency keys in force after the last entry that ``metadata`` covers."""
     settings = metadata.configs[-1][1].settings if metadata.configs else None
     if settings is None or settings.key_limits is None:
         return KeyLimits(MAX_KEYS, DEFAULT_KEY_LIMITS.period_ms)
@@ -29,13 +29,20 @@ def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
 
 
 def scoped_key(header: SessionHeader) -> bytes:
-    """Return the hashes of key and command. The first covers the scope already, and now the caller too."""
+    """Return the hash of a command's idempotency key and caller, followed by the hash of the command.
+
+    The key's hash in the header already covers its scope. Adding the caller keeps callers' keys
+    apart.
+    """
     key, command = header.key[:KEY_SIZE], header.key[-FINGERPRINT_SIZE:]
     return blake3(key + header.caller.encode()).digest(KEY_SIZE) + command
 
 
 class KeysFull(Rejected):
-    """The refusal of a new key. It is cached as a rejection, and its caller gets `TooManyKeys`."""
+    """Refuses a new idempotency key at a limit.
+
+    It is cached as a rejection; the caller gets `TooManyKeys`.
+    """
 
 
 def refusal_of(limit: Limit, limits: KeyLimits) -> KeysFull:

@@ -30,14 +30,14 @@ class Begin(Struct, frozen=True, array_like=True, tag=0):
 
 
 class Claim(Struct, frozen=True, array_like=True, tag=1):
-    """Give the turn to ``replica``, if ``holder`` still has it."""
+    """A step that makes it ``replica``'s turn to purge its files, if it is still ``holder``'s turn."""
 
     replica: Replica
     holder: Replica | None
 
 
 class TurnOutcome(Struct, frozen=True, array_like=True):
-    """How a member's turn has ended.
+    """How a member's turn to purge its own files has ended.
 
     Attributes:
         error: Why it has failed, or an empty string.
@@ -56,14 +56,17 @@ class TurnOutcome(Struct, frozen=True, array_like=True):
 
 
 class Finish(Struct, frozen=True, array_like=True, tag=2):
-    """End a turn in the purge at ``index``."""
+    """A step that ends a member's turn in the purge that began at log index ``index``."""
 
     index: int
     outcome: TurnOutcome
 
 
 class Forget(Struct, frozen=True, array_like=True, tag=3):
-    """Write off these former members, and also the unlisted ones if their number is ``unlisted``."""
+    """A step that stops purges from waiting for the former members in ``replicas``.
+
+    It also forgets the former members that are only counted, if their count is still ``unlisted``.
+    """
 
     replicas: tuple[Replica, ...] = ()
     unlisted: int = 0
@@ -79,7 +82,7 @@ class PurgeState(Struct, frozen=True, array_like=True, tag=4):
     Attributes:
         index: The index at which the purge began, or 0 if there has been none.
         unfinished: See `Begin`.
-        holder: The member that has the turn.
+        holder: The member whose turn it is to purge its files, or None.
         outcomes: The latest turn of each member and former member in this purge.
         former: The durable replicas that have left the configuration and may have files, oldest first.
         backups_index: The index of the latest purge that includes the backups, or 0.

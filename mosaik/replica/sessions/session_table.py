@@ -97,7 +97,7 @@ _Cached = bytes | bool | int | float | None
 class CachedResult(Struct, frozen=True, gc=False):
     """The outcome of a duplicate: the index and the result of the entry that was applied.
 
-    If the result is an `UnavailableResult`, the index may be that of a later entry.
+    If the result is an `UnavailableResult`, ``applied_at`` may be the index of a later entry.
     """
 
     applied_at: int
@@ -115,7 +115,10 @@ class Skipped(Enum):
 
 
 class Deferred(VersionNotInForce):
-    """The outcome of a command that its sender must repeat; see `versions.deferral`. No caller gets it."""
+    """The outcome of a command that its sender must send again later; see `versions.deferral`.
+
+    The application's caller never sees it.
+    """
 
 
 class _Epochs(Struct, array_like=True, tag=0):
@@ -124,10 +127,12 @@ class _Epochs(Struct, array_like=True, tag=0):
 
 
 class Session(Struct, array_like=True, tag=1, gc=False):
-    """One session. ``results`` and their log ``indices`` belong to the numbers just below ``expected``.
+    """One sender's session: the sequence number that it expects next, and its latest results.
 
-    ``size`` is the total length of the encoded results. ``dropped`` has a byte for each number just below
-    those: the position of its result's stand-in in `STAND_INS`.
+    ``results`` and their log ``indices`` belong to the sequence numbers just below ``expected``.
+    ``size`` is the total length of the encoded results. ``dropped`` has one byte for each of the
+    commands before those, whose results were dropped: the position in `STAND_INS` of what replaces
+    the result.
     """
 
     id: int
@@ -149,7 +154,7 @@ SessionState = _Epochs | Session | Access | PurgeState
 
 
 class SessionImage(NamedTuple):
-    """The table at one log index. It does not change, so another thread may encode it."""
+    """An unchanging copy of the session table at one log index, which another thread may encode."""
 
     rows: list[SessionState]
     keys: KeyTable
@@ -161,7 +166,7 @@ class SessionImage(NamedTuple):
     def needs_result_after(self, index: int) -> bool:
         """Return True if a retry may ask for the result of an entry after ``index``.
 
-        A member has the results of its own commands from its own replica.
+        Members' own sessions do not count, because a member gets its results from its own replica.
         """
         return self.keys.last_index > index or any(
             isinstance(row, Session) and not row.id & 1 and max(row.indices, default=0) > index
@@ -286,7 +291,10 @@ class SessionTable:
         return found is not None and sequence >= found.expected
 
     def is_repeat(self, header: SessionHeader, time_ms: int) -> bool:
-        """Return True if a command's number or key is used up. Raise `UnreadablePage`, but change nothing."""
+        """Return True if a command must be skipped, as its sequence number or idempotency key is used up.
+
+        This changes nothing. It raises `UnreadablePage` if a page of keys is corrupt.
+        """
         if header.session not in self._sessions:
             if header.epoch < self._horizon:
                 return True
@@ -297,7 +305,7 @@ class SessionTable:
     def admit(self, header: SessionHeader, index: int, time_ms: int) -> object:
         """Return the outcome of a session's entry, or None if its command must be applied.
 
-        After None, `record` must follow.
+        After None, the caller must apply the command and then call `record`.
         """
         if header.caller and (refusal := self.access.refusal(header.caller)) is not None:
             return self._refuse(header, index, refusal)
@@ -308,7 +316,7 @@ class SessionTable:
                 self.access = self.access.merge(access_codec.decode(header.change))
             return CachedResult(index, None)
         if header.op is SessionOp.PURGE:
-            with suppress(CodecError):  # Likewise.
+            with suppress(CodecError):  # As above, every replica skips it.
                 self._apply_purge(step_codec.decode(header.change), index)
             return CachedResult(index, None)
         if header.first_unanswered > MAX_COUNT:  # Counting on from it could overflow a snapshot.
@@ -389,7 +397,7 @@ class SessionTable:
         )
 
     def _decode(self, index: int, encoded: bytes) -> CachedResult:
-        """Decode a result. That of a `Machine` stays encoded, because its caller may have other code."""
+        """Decode a cached result. A `Machine`'s result stays encoded, as its caller may have other code."""
         if self._returned is None or encoded in STAND_INS:
             return CachedResult(index, self.codec.decode(encoded))
         returned = self._returned(None)
@@ -406,9 +414,10 @@ class SessionTable:
         results: Sequence[Any],
         known: Mapping[int, bytes],
     ) -> None:
-        """Record that the command which `admit` has just let pass was applied. It has one result.
+        """Cache the result of the command that `admit` has just let pass, and remember its idempotency key.
 
-        ``known`` has the encoding of each result that is not an atom, by position and in order.
+        ``results`` has exactly one item. ``known`` maps its position to its encoding, unless the
+        result is an atom such as a number.
         """
         cached = self._all_to_cached(results, known)
         self._cache(self._sessions[header.session], [index], cached, _length(cached))
@@ -428,9 +437,10 @@ class SessionTable:
     def take_expected(
         self, runs: Iterable[SessionRun], caller: str, time_ms: int
     ) -> tuple[list[SessionRun], int]:
-        """Return the first runs that `admit` would let pass until ``time_ms``, and their total count.
+        """Return the leading ``runs`` whose commands their sessions expect next, and the number of commands.
 
-        This changes nothing.
+        `admit` would let all these commands pass at any log time up to ``time_ms``. This changes
+        nothing.
         """
         sessions, count = self._sessions, 0
         taken: list[SessionRun] = []
@@ -461,7 +471,10 @@ class SessionTable:
         results: Sequence[Any],
         known: Mapping[int, bytes],
     ) -> None:
-        """Do `admit` and `record` for as many commands of `take_expected` as there are results."""
+        """Update the table for applied commands from `take_expected`, as `admit` and `record` would.
+
+        There is one result per applied command, and the first command is at log index ``index``.
+        """
         cached = self._all_to_cached(results, known)
         start = 0
         for run in runs:
@@ -482,7 +495,7 @@ class SessionTable:
     def _all_to_cached(
         self, results: Sequence[Any], known: Mapping[int, bytes]
     ) -> Sequence[_Cached]:
-        """Return the results as the table holds them. That is ``results`` itself if none is encoded."""
+        """Return the results in their cached form: ``results`` itself if none needs encoding."""
         if len(known) == len(results):
             return [*known.values()]
         if known or not _are_plain(results):
@@ -535,7 +548,10 @@ class SessionTable:
                 break
 
     def _drop_unanswered(self, session: Session, count: int) -> None:
-        """Drop results that the sender may lack, and keep which of their commands were rejected."""
+        """Drop a session's oldest ``count`` results, which its sender may lack.
+
+        Keep which were rejections.
+        """
         kinds = bytes(
             STAND_INS.index(stand_in_for(each) if isinstance(each, bytes) else NO_RESULT)
             for each in session.results[max(0, count - _MAX_DROPPED) : count]

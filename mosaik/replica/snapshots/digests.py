@@ -57,11 +57,15 @@ def _remember(digests: deque[StateDigest], new: StateDigest) -> None:
 
 
 class StateDigests:
-    """The snapshot points and state digests of one group on this node.
+    """Compares this member's state with the other members' states, by digests taken at agreed log indices.
 
-    Nothing beyond the index ``point``, if set, may be applied until `pass_point`. ``diverged`` has the
-    index of the last comparison for each peer whose state differed in it. ``is_check`` is True if the point
-    needs no snapshot. ``on_outvoted`` is called with the index at which this member was outvoted.
+    Attributes:
+        point: The next agreed index, or None. No later entry may be applied until `pass_point`.
+        is_check: True if the state is only hashed at ``point``, and no snapshot is written.
+        diverged: For each peer whose state differed in the last comparison, the index of that
+            comparison.
+        on_outvoted: Called with the index at which a majority of the voters had another state than
+            this member.
     """
 
     def __init__(
@@ -115,13 +119,16 @@ class StateDigests:
             bond.send(point)
 
     def _is_confirmed(self, index: int) -> bool:
-        """Return True if every bonded member has sent this node's digest for ``index``."""
+        """Return True if every bonded member has sent a digest for ``index`` that equals this node's."""
         if not self._own or self._own[-1].last.index != index:
             return False
         return all(self._own[-1] in self._received.get(it.remote, ()) for it in self._peers())
 
     def wait_for_point(self, view: View) -> bool:
-        """Return True if a snapshot that has become due should wait. The leader announces the point."""
+        """Return True if a snapshot that is due should wait until the members agree on an index for it.
+
+        On the leader, this also announces that index.
+        """
         if self._timer is None and (peers := self._peers()):
             self._timer = self._loop.call_later(_POINT_TIMEOUT, self._on_timeout)
             if view.is_leader:

@@ -61,12 +61,13 @@ class Inventory:
         hold: The entries that the continuous backup still needs.
 
     Attributes:
-        recorded: The snapshot that the log durably records.
+        recorded: The snapshot that the log durably names as the one to restart from.
         pruned_index: The index up to which the log is durably pruned.
         pruning_to: The highest index up to which the core was asked to prune.
         valid: The snapshots from which the log continues and that are not known to be corrupt,
             oldest first.
-        room: The bytes of log that the disk can spare for holds. It only lowers their limits.
+        room: The bytes of log that the disk can spare for entries that are kept from being pruned.
+            It can only lower the usual limits on such entries.
         has_garbage: True if `delete_unused` may find something to delete.
         log_changed: Set when the log records another snapshot or is pruned. The waiter clears it.
     """
@@ -106,11 +107,11 @@ class Inventory:
 
     @property
     def is_recorded_invalid(self) -> bool:
-        """True if the recorded snapshot is corrupt or missing, so that a new one should replace it."""
+        """True if the snapshot that the log names is corrupt or missing, so a new one should replace it."""
         return self.recorded is not None and self.recorded not in self.valid
 
     def is_pending(self, snapshot: SnapshotRef) -> bool:
-        """Return True if the core may still record this snapshot."""
+        """Return True if the core may still make this snapshot the one that the log names."""
         return snapshot in self._pending
 
     def update(self, recorded: SnapshotRef | None, pruned_index: int) -> None:
@@ -158,7 +159,11 @@ class Inventory:
             self._pending.append(snapshot)
 
     def mark(self, index: int, applied_bytes: int) -> None:
-        """Note how many bytes had been applied up to ``index``. A hold expires at such an index."""
+        """Note how many bytes of entries had been applied up to a snapshot's ``index``.
+
+        `prunable` uses these notes to limit the bytes of log that are kept for slow members and
+        backups.
+        """
         insort(self.marks, (index, applied_bytes))
 
     def discard(self, snapshot: SnapshotRef) -> None:
@@ -166,13 +171,13 @@ class Inventory:
         self.valid = [each for each in self.valid if each != snapshot]
 
     def confirm(self, snapshot: SnapshotRef) -> None:
-        """Rely on the recorded snapshot again, if that is the one that has just been read."""
+        """Treat ``snapshot`` as valid again after a successful read, if it is the one that the log names."""
         if snapshot == self.recorded:
             self._add_valid(snapshot)
 
     @contextmanager
     def pin(self, snapshot: SnapshotRef) -> Generator[None]:
-        """Keep the file of a `valid` snapshot and, within the limit, the entries that follow it."""
+        """During the block, keep a `valid` snapshot's file and, up to a size limit, the entries after it."""
         self._pinned.append(snapshot)
         try:
             yield
@@ -236,7 +241,7 @@ class Inventory:
         return True
 
     async def _is_continued(self, snapshot: SnapshotRef) -> bool:
-        """Return True if the snapshot is of this log's committed entries and the rest is unpruned."""
+        """Return True if the log can continue from the snapshot: it has its last entry and all later ones."""
         recorded, (_, index, checksum) = self.recorded, snapshot.last_included
         if recorded is None or snapshot.metadata.cluster_id != recorded.metadata.cluster_id:
             return False
@@ -254,7 +259,7 @@ class Inventory:
         return indices[-keep] if len(indices) >= keep else 0
 
     def prunable(self, target: int, retain_index: int, applied_bytes: int, state_size: int) -> int:
-        """Return how much of ``target`` may be pruned now, given the members that are catching up.
+        """Return how far, up to ``target``, the log can be pruned without harming slow members.
 
         ``retain_index`` is the lowest index that a connected member needs, or 0. ``state_size`` is the
         size of the newest snapshot before compression.
@@ -268,7 +273,11 @@ class Inventory:
         return self._limited(target, min(held, pinned), applied_bytes - limit)
 
     def _limited(self, target: int, held: int, oldest_bytes: float) -> int:
-        """Lower ``target`` to ``held``, but keep nothing that was applied before ``oldest_bytes``."""
+        """Return ``target``, lowered to ``held`` so that the entries after ``held`` stay in the log.
+
+        Entries that were applied before the byte count ``oldest_bytes`` do not stay, which limits
+        the log's size.
+        """
         expired = [index for index, at in self.marks if at < oldest_bytes]
         return min(target, max([held, *expired]))
 
@@ -297,7 +306,7 @@ class Inventory:
             await self.archive.retain([*needed, *self._ahead], self._clusters)
 
     async def delete_before(self, index: int) -> list[str] | None:
-        """Delete the files before ``index``, and return the names of those that are not this log's to delete.
+        """Delete the snapshots from before ``index``. Return the names of files that this log may not delete.
 
         Return None if the log, a backup or a transfer still needs one, or if a file is being written.
         """

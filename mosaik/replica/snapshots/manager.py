@@ -126,7 +126,10 @@ class SnapshotManager:
         self.page_files: _PageFiles | None = None
         """Set while the group may keep pages in a file."""
         self.purge_index = 0
-        """During this member's turn, the purge's index. New snapshots are then read back."""
+        """The index of the purge, during this member's turn in it; otherwise 0.
+
+        New snapshots are then verified.
+        """
         self.restored_index = 0
         """The index of the snapshot from which the machine's state was built, or 0."""
         host.snapshots = self
@@ -208,7 +211,10 @@ class SnapshotManager:
         self._host.on_restored()
 
     async def take(self) -> SnapshotRef:
-        """Return a recorded snapshot that includes everything applied so far. Take one if necessary."""
+        """Return a snapshot that the log names and that includes everything applied.
+
+        Take one if necessary.
+        """
         if not self._machine.supports_snapshots:
             raise ConfigError(why_no_snapshots(self._machine))
         self.require_inventory()
@@ -303,7 +309,7 @@ class SnapshotManager:
         return local
 
     def report_invalid(self, snapshot: SnapshotRef, error: StorageError) -> None:
-        """Stop using a local snapshot that is corrupt or missing. A recorded one is taken again."""
+        """Stop using a local snapshot that is corrupt or missing. If the log names it, a new one is taken."""
         log.error(
             "%s: the snapshot at index %d is unusable: %s", self._name, index_of(snapshot), error
         )
@@ -457,7 +463,7 @@ class SnapshotManager:
             self._start(self._clean(inventory), "cleanup")
 
     def _can_record(self, view: View) -> bool:
-        """Return True if the core would record a snapshot of the applied state."""
+        """Return True if the core would accept a snapshot of the applied state, and name it in the log."""
         applier, metadata = self._applier, self._applier.metadata(view.cluster_id)
         # After the store was reopened, the core must relearn that the applied entries are committed.
         is_committed = index_of(view.snapshot) <= applier.applied <= view.applicable_index
@@ -471,7 +477,10 @@ class SnapshotManager:
 
     @property
     def plain_interval(self) -> float:
-        """The least bytes of log between two snapshots without the weight, or 0 if there is none."""
+        """The least bytes of log between two snapshots if entries were not weighted, or 0 if they are not.
+
+        See `_weighted_bytes`.
+        """
         return self.policy.log_ratio * self._last_size if self._log_weight > 1 else 0
 
     def _weighted_bytes(self) -> int:
@@ -484,9 +493,11 @@ class SnapshotManager:
         return size + (weight - 1) * min(size, _WEIGHTED_BYTES * entries)
 
     def _entries_to_retain(self, inventory: Inventory) -> int:
-        """Return how many entries must stay for slow followers, if the weight makes snapshots more frequent.
+        """Return how many entries must stay in the log for slow followers.
 
-        That is the most that the log would hold without the weight.
+        Weighting entries by their replay cost makes snapshots more frequent, which must not shorten
+        the log. So this returns the most entries that the log would have without the weighting, or
+        0 if that has no effect.
         """
         policy, applier = self.policy, self._applier
         is_forced = bool(self._serving) or self._last_index < self._full_index
@@ -627,7 +638,7 @@ class SnapshotManager:
         return (self.policy.enabled or bool(self._serving)) and not self._port.fenced.value
 
     async def _verify_current(self, inventory: Inventory) -> None:
-        """Read the recorded snapshot if it is about to be reported in place of a new one."""
+        """Verify the log's current snapshot if it is up to date, since no new one is then taken."""
         recorded = inventory.recorded
         if recorded and recorded in inventory.valid and index_of(recorded) >= self._applier.applied:
             fault = await inventory.archive.find_fault(recorded, thorough=True)
@@ -698,7 +709,7 @@ class SnapshotManager:
             self._prune_target = 0
 
     def _prune_released(self, inventory: Inventory) -> None:
-        """Finish a prune that was held back, once the members have caught up."""
+        """Prune the entries that were kept for slow members, once those members have caught up."""
         target, recorded = self._prune_target, inventory.recorded
         if not target or recorded is None or self._prunable(inventory, target) < target:
             return

@@ -70,7 +70,7 @@ _POLL: Final = 0.1
 
 
 class _Header(msgspec.Struct):
-    """The chunk before those of the machine. It also keeps a checkpoint from passing for a snapshot."""
+    """A checkpoint's chunk before the machine's chunks. It also tells a checkpoint from a snapshot."""
 
     format: int
     store: bytes
@@ -96,9 +96,10 @@ async def choose_directory(
 
 
 class PageFiles:
-    """The directories of one group below ``root``. It has joined the ``budget``.
+    """Manages one group's page file and its checkpoints, in directories below ``root``.
 
-    ``reopen`` reports a failure of storage.
+    The caller must already have added the group to ``budget``. ``reopen`` is called with a failure
+    of storage, to have the store reopened.
 
     Attributes:
         file: The page file in use, which need not exist yet.
@@ -412,7 +413,7 @@ class PageFiles:
     async def _replace(
         self, file: PageFile, checkpoint: SnapshotRef | None, pins: list[object]
     ) -> None:
-        """Keep only this checkpoint of the file, unless another file is in use by now."""
+        """Make ``checkpoint`` the only checkpoint of ``file``, unless another page file is in use by now."""
         if file is self.file:
             self._checkpoint, archive = checkpoint, self._archive()
             await self._pin(pins)

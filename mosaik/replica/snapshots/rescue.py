@@ -47,7 +47,7 @@ def _has_state(applier: Applier) -> bool:
 
 
 def needs_rescue(cause: BaseException | None, applier: Applier, log: GroupLog[Any]) -> bool:
-    """Return True if the machine has a whole state, which the log may lack."""
+    """Return True if the machine has a complete state that must be saved, because the log may lack it."""
     if not _has_state(applier):
         return False
     if cause is None:  # The node was stopped while it waited for a member that has the entries.

@@ -130,10 +130,11 @@ class Restorer:
     async def _restore_locally(
         self, inventory: Inventory, read_errors: list[Exception]
     ) -> InvalidSnapshot | SnapshotUnavailable | None:
-        """Restore the newest valid snapshot and return None, or return why the recorded one failed.
+        """Restore the newest valid snapshot and return None, or return why the one that the log names failed.
 
-        A store reports a missing file and an outage alike. Only its listing tells them apart, so the
-        errors of the listing and of the listed files are added to ``read_errors``. They may pass.
+        A store reports a missing file and an outage alike. Only its listing tells them apart, so
+        the errors of the listing and of the listed files are added to ``read_errors``. Those errors
+        may be temporary.
         """
         view = self._view()
         if view.snapshot is None:
@@ -179,7 +180,7 @@ class Restorer:
         return None
 
     async def _fetch(self, inventory: Inventory, recorded: SnapshotRef | None) -> bool:
-        """Wait until a peer's snapshot has replaced the recorded one. Return False if none does."""
+        """Wait until a peer's snapshot has replaced the one that the log names. Return False if none does."""
         if recorded is None or self.fetch_from_peer is None:
             return False
         fetching = asyncio.ensure_future(self.fetch_from_peer(recorded))

@@ -92,7 +92,8 @@ async def find_resume_point(
 ) -> ResumePoint | str:
     """Return the point at which a machine resumes after ``last``, or the reason why it cannot.
 
-    The pages of keys go to ``store``. A ``checkpoint`` takes the place of the recorded snapshot.
+    The pages of idempotency keys go to ``store``. If there is a ``checkpoint``, it is used instead
+    of the snapshot that the log names.
     """
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
     if recovered.last_id.index < last.index <= recovered.suspect:
@@ -168,7 +169,10 @@ async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
 
 
 class _Scan:
-    """The session table and the metadata up to ``index``. It does not know how each command has ended."""
+    """Rebuilds the session table and the snapshot metadata from log entries, without calling the machine.
+
+    It has read the log up to ``index``. It cannot know the results of the commands.
+    """
 
     def __init__(self, sessions: SessionTable, base: ResumePoint) -> None:
         sessions.load(base.sessions, limits_after(base.metadata))

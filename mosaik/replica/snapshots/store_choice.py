@@ -27,7 +27,7 @@ _companions: Final[dict[int, MemorySnapshotStore]] = {}
 
 
 def why_no_snapshots(machine: StateMachine[Any, Any, Any]) -> str:
-    """Return the reason and the remedy for a group that lacks either a store or the machine's support."""
+    """Return why a group takes no snapshots, with the remedy: it lacks a store or the machine's support."""
     if machine.supports_snapshots:
         return NO_STORE
     name = type(machine).__name__
@@ -43,9 +43,10 @@ def choose_store(
     data_dir: Path | None,
     is_remote: bool = False,
 ) -> SnapshotStore | None:
-    """Return the snapshot store for a log, or None if the node has no suitable place.
+    """Return the snapshot store for a log, or None if the node has neither a URL nor a data directory for it.
 
-    A ``volatile`` log may be lost when the process dies. One in memory lasts as long as ``owner``.
+    A ``volatile`` log may be lost when the process dies. The snapshots of a log in memory stay in
+    memory as long as the object ``owner`` exists.
     """
     store = policy.store
     if store is None:

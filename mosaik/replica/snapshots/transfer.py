@@ -206,7 +206,7 @@ class SnapshotTransfers:
             self._task.cancel()
 
     async def _replace(self, lost: SnapshotRef) -> bool:
-        """Download a replacement for the recorded snapshot; see `Restorer.fetch_from_peer`.
+        """Download a replacement for the lost snapshot that the log names; see `Restorer.fetch_from_peer`.
 
         Give up at once if there is no other member, and otherwise after `SEARCH_TIMEOUT` in which no
         download has come further than the earlier ones.

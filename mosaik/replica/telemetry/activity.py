@@ -29,7 +29,7 @@ LATENCY_BOUNDS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025),
     *(0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
 )
-#: Likewise for the runs of tasks.
+#: The upper bounds of the buckets for the durations of task runs, in seconds.
 TASK_BOUNDS: Final = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 3600.0)
 #: The length of a group's timeline.
 MAX_EVENTS: Final = 64
@@ -75,7 +75,8 @@ class Counters(msgspec.Struct):
         snapshot_bytes_received: Bytes of snapshots received from other members.
         denied_foreign: Clients that had neither a group's key nor a credential from it.
         denied_expired: Connections that were refused or closed because their credential had expired.
-        denied_revoked: The same for a revoked credential.
+        denied_revoked: Connections that were refused or closed because their credential was
+            revoked.
         denied_insufficient: Requests that a client's credential did not cover.
         queries_witnessed: Strong queries that this node, as the leader, confirmed by their client's witness.
     """
@@ -112,7 +113,8 @@ class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):
         apply_latency: From a batch being committed and durable here until it is applied.
         commands: For each command name, how many succeeded, were rejected and failed. Only a group's
             own report has them.
-        task_durations: Likewise for each task function, how long its runs on this node took.
+        task_durations: For each task function, how long its runs on this node took. Only a group's
+            own report has them.
     """
 
     counters: Counters = msgspec.field(default_factory=Counters)
@@ -158,7 +160,7 @@ class Latencies:
 
 
 class IndexTimer:
-    """Measures how long one log index, such as the commit index, takes to reach another."""
+    """Measures how long batches of entries take to pass one stage, such as from append to commit."""
 
     def __init__(self, latencies: Latencies) -> None:
         self._latencies = latencies
@@ -166,7 +168,7 @@ class IndexTimer:
         self._target = self._held = 0
         #: The seconds that the latest batch took. Infinite until one has finished.
         self.latest = inf
-        #: The same without the time for which that batch was held.
+        #: The seconds until the work on the latest batch was done, without the wait after `hold`.
         self.latest_work = inf
 
     def start(self, index: int) -> None:
@@ -176,7 +178,10 @@ class IndexTimer:
             self._started.append((index, time.monotonic()))
 
     def hold(self, index: int) -> None:
-        """Note that the work on the batches up to ``index`` is done, although they may not finish yet."""
+        """Note that the work on the batches up to ``index`` is done, although they may still have to wait.
+
+        A read lease can delay the commit of entries that a quorum has already stored.
+        """
         for last, started_at in self._started:
             if self._held < last <= index:
                 self._held, self.latest_work = last, time.monotonic() - started_at
@@ -209,7 +214,11 @@ class CommandCounts:
     def record(
         self, first: int, times_ms: list[int], commands: Sequence[object], results: Sequence[object]
     ) -> None:
-        """Count the entries from index ``first`` that have a result. ``...`` stands for no command."""
+        """Count the outcomes of applied commands, the first of which is at log index ``first``.
+
+        Only entries with a result count. ``...`` in ``commands`` stands for an entry without a
+        command.
+        """
         count = len(results)
         start = self._advance(first, times_ms, count)
         commands, results = commands[start:count], results[start:]
@@ -228,9 +237,12 @@ class CommandCounts:
         outcomes: Sequence[tuple[str, str] | None],
         packed: dict[int, list[str]],
     ) -> None:
-        """Do `record` with the name and the outcome of each command. None stands for no command.
+        """Count applied commands from each one's name and outcome.
 
-        ``packed`` has the names of the commands that have succeeded in each pack, by its position.
+        None stands for an entry without a command.
+
+        A *pack* is an entry with several commands. ``packed`` maps each pack's position to the
+        names of its commands that succeeded.
         """
         start = self._advance(first, times_ms, len(outcomes))
         for (name, outcome), number in Counter(filter(None, outcomes[start:])).items():
@@ -241,7 +253,7 @@ class CommandCounts:
                     self._count(name, "succeeded", number)
 
     def _advance(self, first: int, times_ms: list[int], count: int) -> int:
-        """Mark entries as counted, and return how many of them were before."""
+        """Note that these entries are now counted. Return how many of them had been counted before."""
         start = 0
         if (times_ms[0], first) <= self._last:
             start = bisect_right(
@@ -264,7 +276,10 @@ class CommandCounts:
 
 
 class Activity:
-    """The recorder of one group on this node. The replica increments ``counters`` directly."""
+    """The counters, latencies and recent events of one group on this node.
+
+    The parts of the replica increment ``counters`` directly.
+    """
 
     def __init__(self, group: Digest, name: str = "") -> None:
         self._group = group

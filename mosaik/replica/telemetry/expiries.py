@@ -42,13 +42,14 @@ _MAX_TICKETS: Final = 16
 
 
 class ExpiryReport(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that stops working at a known time.
+    """A ticket, credential or certificate that expires at a known time.
 
     Attributes:
         kind: ``"ticket"``, ``"credential"`` or ``"certificate"``.
         name: The id in hex of a ticket's member, the name of a credential, or a certificate's setting.
         expires_at: Its end, in seconds since 1970.
-        warns_at: The time from which the status has a problem for it.
+        warns_at: The time, in seconds since 1970, from which the status reports the expiry as a
+            problem.
     """
 
     kind: str
@@ -71,7 +72,10 @@ class CertificateStatus(NamedTuple):
 
 
 class Expiries:
-    """The end dates of one group. The etcd front replaces ``certificates`` if it serves the group."""
+    """Tracks when the tickets, credentials and certificates that one group depends on expire.
+
+    The etcd front replaces the function ``certificates`` if it serves the group.
+    """
 
     def __init__(self) -> None:
         self.certificates: Callable[[], CertificateStatus] = CertificateStatus

@@ -15,10 +15,11 @@ class RestorableRange(msgspec.Struct, frozen=True, kw_only=True):
     """A stretch of the log to any point of which the backup can be restored.
 
     Attributes:
-        first_index: The first such index.
-        first_time: Its log time, in seconds since 1970. It is 0 at the beginning of the log.
-        last_index: The last such index.
-        last_time: Its log time.
+        first_index: The first index that can be restored.
+        first_time: The log time of ``first_index``, in seconds since 1970. It is 0 at the beginning of the
+            log.
+        last_index: The last index that can be restored.
+        last_time: The log time of ``last_index``, in seconds since 1970.
     """
 
     first_index: int
@@ -28,7 +29,9 @@ class RestorableRange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BackupReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A group's continuous backup. A follower knows it from its last listing, up to a minute ago.
+    """The state of a group's continuous backup.
+
+    A follower learns this state by listing the backup, so its report may be up to a minute old.
 
     Attributes:
         url: The backup's URL, without secrets.
@@ -36,7 +39,7 @@ class BackupReport(msgspec.Struct, frozen=True, kw_only=True):
         is_listed: False until this node has listed the backup. Nothing is known of it before.
         recovery_index: The index of the recovery point, which is the newest state that can be restored.
             None if there is none.
-        recovery_time: Its log time in seconds since 1970, or None.
+        recovery_time: The log time of ``recovery_index`` in seconds since 1970, or None.
         lag: The age in seconds of the oldest applied entry that the backup lacks, or 0. Before the
             first listing, the time for which this node has tried.
         ranges: The newest 100 ranges that can be restored, oldest first. Gaps separate them.

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from mosaik.services.backup.bucket.lister import Lister
     from mosaik.services.backup.shipping.shipper import Shipper
 
-#: Its name in `RunningGroup.services`.
+#: The name of the backup's `Shipper` in `RunningGroup.services`.
 SHIPPER: Final = "shipper"
 
 
@@ -23,7 +23,7 @@ def prepare_shipper(
 ) -> Callable[[RunningGroup], Shipper] | None:
     """Check the backup's URL, and return a function that builds the shipper. Return None without a URL.
 
-    ``listers`` has those of the node's groups, by URL.
+    ``listers`` has the `Lister` for each backup URL, which the node's groups share.
     """
     if settings.url is None:
         return None

@@ -207,7 +207,7 @@ async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> Cons
 async def _try_reconfigure(
     running: RunningGroup, changes: Mapping[str, Any]
 ) -> ConsensusConfig | None:
-    """Return the committed settings if they include the changes. Otherwise request those."""
+    """Return the committed settings if they include the changes. Otherwise request the changes."""
     await running.caught_up()
     applier, declared = running.host.applier, running.config.consensus
     applied = applier.applied
@@ -238,7 +238,10 @@ def _require_feasible(configuration: Configuration, wanted: ConsensusConfig) -> 
 
 
 def _require_reversible(wanted: ConsensusConfig, known: tuple[ConsensusConfig, ...]) -> None:
-    """Refuse timeouts with which the group might stop for good. Those of ``known`` are acceptable."""
+    """Raise `ConfigError` for timeouts with which the group might be unable to change them back.
+
+    A value that is no more extreme than in one of the ``known`` configurations is accepted.
+    """
     for name in ("election_timeout", "query_timeout"):
         least = min(_MIN_TIMEOUT, *(getattr(each, name) for each in known))
         if getattr(wanted, name) < least:

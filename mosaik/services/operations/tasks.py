@@ -97,7 +97,7 @@ async def cancel_tasks(running: RunningGroup, wanted: TaskFilter) -> int:
 
 
 async def pause_tasks(running: RunningGroup, function: str, *, is_paused: bool) -> bool:
-    """Pause or resume a function. Return False if that is no change."""
+    """Pause or resume a task function. Return False if the function was in that state already."""
     tasks = await _current_tasks(running)
     return bool(await _execute(running, tasks.pause(check_function(function), is_paused=is_paused)))
 
@@ -124,7 +124,10 @@ async def _current_tasks(running: RunningGroup) -> TaskAccess:
 
 
 async def _execute(running: RunningGroup, commands: list[object]) -> int:
-    """Submit commands one by one, so that those of the application get their turns."""
+    """Submit commands one at a time, and return the sum of their results.
+
+    The application's own commands can then run between them.
+    """
     count = 0
     for command in commands:
         count += (await running.requests.execute_in_session(command, None, None)).result

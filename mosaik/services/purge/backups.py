@@ -53,7 +53,7 @@ def _has_erased(running: RunningGroup, peer: bytes, index: int) -> bool:
 
 
 def _why_stuck(running: RunningGroup, peer: bytes) -> str:
-    """Return why it is no use to wait for a member's confirmation, or an empty string."""
+    """Return why a member cannot confirm the deletion of backups, or an empty string if it still may."""
     if not purger_of(running).is_present(peer):
         return "is unavailable, and cannot confirm the deletion"
     if (reply := running.mesh.statuses.recent(peer)) is None:

@@ -55,7 +55,7 @@ _REMOVE: Final = "delete it if nothing needs it, or else move it out of the data
 
 
 class PurgedLog(NamedTuple):
-    """What a member's turn has replaced.
+    """A log that this member has purged, with the directories that belong to it.
 
     Attributes:
         snapshots: The directory of its snapshot store, if that is a local one.

@@ -26,8 +26,8 @@ def is_awaited(sweep: SweepReport) -> bool:
 async def wait_for_sweeps(ask: Callable[[], Awaitable[Sequence[SweepReport]]]) -> None:
     """Wait for the sweeps that are running now, for as long as they advance. They may be deleting rows.
 
-    Reports have no keys, so a sweep is followed by its name and its progress. One that starts later is behind
-    that, and is not waited for.
+    Reports have no keys, so a sweep is followed by its name and its progress. A sweep that starts later has
+    made less progress, so it is not waited for.
     """
     clock = asyncio.get_running_loop().time
     sweeps = await ask()

@@ -44,7 +44,7 @@ _limited_log: Final = RateLimitedLog(get_logger("mosaik.groups"))
 
 
 class Pass(NamedTuple):
-    """What a client has proved: the group key ``key``, or a credential that this key has issued.
+    """A client's proven right of access: the group key ``key``, or a credential issued by that key.
 
     ``proof`` is the member's answer. ``expires`` is a Unix time.
     """
@@ -106,7 +106,10 @@ class Pass(NamedTuple):
 def identify(
     link: Link, hello: Hello, keys: list[GroupKey], me: PeerId, network: Digest
 ) -> Pass | None:
-    """Return what a `Hello` proves with one of these keys, or None. Invalid claims raise `CodecError`."""
+    """Return a client's `Pass` if its `Hello` proves one of these keys or a credential issued by one.
+
+    Otherwise return None. A credential with invalid claims raises `CodecError`.
+    """
     if not hello.claims:
         for key in keys:
             if hmac.compare_digest(hello.proof, prove(key, link, me, network, by_client=True)):

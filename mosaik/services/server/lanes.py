@@ -33,7 +33,9 @@ _MAX_WINDOW: Final = 4 * 1024 * 1024
 
 
 class Lanes:
-    """One end of the lanes. It takes over the link's ``on_frame``.
+    """One end of a link that carries two lanes, one for ordinary frames and one for bulk data.
+
+    This object replaces the link's ``on_frame``.
 
     ``clock`` replaces the time of the running event loop.
 

@@ -116,7 +116,10 @@ class OutcomeCodec:
 
     @staticmethod
     def encode_error(error: BaseException) -> bytes:
-        """Encode an error. One that mosaik does not define becomes a `GroupError` that names it."""
+        """Encode an error for a client.
+
+        An error of a class that is not mosaik's is sent as a `GroupError` that names the class.
+        """
         name, message = type(error).__name__, text_of(error, _MAX_MESSAGE)
         if getattr(errors, name, None) is not type(error):
             name, message = GroupError.__name__, f"the query raised {name}: {message}"

@@ -94,7 +94,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
         version: The newest machine version that the client implements.
         entry: A signed peer entry with the client's tickets.
         hint: See `key_hint`. It grants nothing, and only selects the reason for a refusal.
-        claims: Those of the client's credential, if ``proof`` is `Credential.proof`.
+        claims: The claims of the client's credential, if ``proof`` is `Credential.proof`.
         is_direct: This is the client's second link, which it can do without; see `mosaik.client.direct`.
     """
 
@@ -125,9 +125,9 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
         version: The machine version in force.
         cluster: The id of the member's cluster, or empty if it has none yet.
         is_lost: The member reports `ClusterLost`.
-        is_behind: Its state is being restored or is far behind its log. That is no ``problem``, because it
-            still takes commands. mosaik 0.14 neither sends nor reads this.
-        usage_flags: Those that are set for the new defaults of fields and arguments; see
+        is_behind: The member's state is being restored or is far behind its log. This is not reported as a
+            ``problem``, because the member still takes commands. mosaik 0.14 neither sends nor reads this.
+        usage_flags: The usage flags that are set for the new defaults of fields and arguments; see
             `mosaik.replica.apply.versions.defaults`. mosaik 0.14 neither sends nor reads this.
     """
 
@@ -242,7 +242,7 @@ class Request(msgspec.Struct, array_like=True, gc=False):
     """Calls of one kind, each with one payload. They have consecutive ids, and their own outcomes.
 
     Attributes:
-        id: That of the first call. No two unanswered calls of a link have the same id.
+        id: The id of the first call. No two unanswered calls of a link have the same id.
         version: The oldest machine version that understands the payloads.
     """
 
@@ -298,7 +298,7 @@ class Reply(msgspec.Struct, array_like=True, gc=False):
     """The answer to a call, or to several.
 
     Attributes:
-        index: That of the command, or of the state that the query read.
+        index: The log index of the command, or of the state that the query read.
         others: With ``RESULTS`` or ``PARTS``, the ids of the calls after the first.
         site: Where a query has raised the error in ``data``.
     """

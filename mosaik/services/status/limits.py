@@ -59,7 +59,7 @@ NODE_LIMITS: Final = {
     ),
 }
 
-#: Likewise for all limits, including those of a group's replicated state.
+#: All limits by name: `NODE_LIMITS`, and the limits of a group's replicated state.
 LIMITS: Final = {
     "timer_bytes": (
         "The bytes of all timers",
@@ -124,5 +124,8 @@ def _size_of(spec: MachineSpec) -> int:
 
 
 def is_nearly_reached(report: LimitReport) -> bool:
-    """Return True if the status must warn of a limit. One of 0 turns a feature off, and is not near."""
+    """Return True if so much of a limit is used that the status must warn.
+
+    A limit of 0 turns its feature off, and never causes a warning.
+    """
     return report.used >= NEARLY_FULL * report.limit > 0

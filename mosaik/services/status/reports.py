@@ -38,17 +38,17 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         peer: The member's peer id, in hex.
         store: The id of its store, in hex.
-        incarnation: Its incarnation number. Peer, store and incarnation together identify a
+        incarnation: The member's incarnation number. Peer, store and incarnation together identify a
             replica.
         role: ``"voter"`` or ``"learner"``.
         volatile: True if the member loses its log when its process ends.
         bonded: True if the member is this node, or is connected to it and not silent.
         is_leader: True if this node considers the member the leader.
         machine_version: The version of its code, or None if it is not connected.
-        name: Its last known name, or empty.
-        zone: Its last known zone, or empty.
-        addresses: Its last known addresses.
-        version: Its version of mosaik, or None if it has not said.
+        name: The member's last known name, or empty.
+        zone: The member's last known zone, or empty.
+        addresses: The member's last known addresses.
+        version: The member's version of mosaik, or None if the member has not reported it.
         match_index: The highest index that the leader knows to be durable on it, or None if unknown.
         lag: The number of committed entries that it lacks, or None if unknown.
         applied: The index of the last entry that it has applied, or None if it has not said.
@@ -58,7 +58,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
             if it is not connected.
         backend: The scheme of its store's URL, such as ``"lmdb"``, or else the name of its `Storage`
             class. None if it has not said, or if its store is closed. Provisional.
-        log_bytes: Its `LogReport.size`, or None if unknown. Provisional.
+        log_bytes: The member's `LogReport.size`, or None if unknown. Provisional.
     """
 
     peer: str
@@ -120,8 +120,8 @@ class SnapshotReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         index: The index of the last entry that it includes.
         term: The term of that entry.
-        size: Its stored size in bytes.
-        name: Its name in the snapshot store.
+        size: The snapshot's stored size in bytes.
+        name: The snapshot's name in the snapshot store.
         url: The URL of the snapshot store. Empty if the node has none.
     """
 
@@ -217,7 +217,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             the log index of that comparison, by peer id in hex. See `StateMachine.state_digest`.
         pending: The number of commands submitted through this node that have no outcome yet.
         clients: The number of clients that are connected to this node.
-        client_names: Their number by name, for the 100 most frequent names.
+        client_names: The number of connected clients with each name, for the 100 most frequent names.
         keys: The fingerprints, in hex, of the group keys that this node accepts, the newest first.
         old_key_clients: The number of its clients that use the older of two keys, or a credential of
             that key, by name as in ``client_names``.

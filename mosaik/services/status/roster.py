@@ -49,7 +49,7 @@ class Roster:
         self._ended.add(running)
 
     def groups(self) -> list[RunningGroup]:
-        """Return the running groups, and those that an error has ended while a handle is still open."""
+        """Return the running groups, and each group that an error has ended while a handle is still open."""
         return [
             each
             for each in self._newest.values()

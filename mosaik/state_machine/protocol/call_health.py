@@ -2,13 +2,15 @@
 
 Theory of operation
 -------------------
-The code that enforces a limit compares a call with half of it, and comes here only above that. So a fast,
-small call that succeeds costs a comparison for each limit.
+The code that enforces a limit compares each call with half of that limit, and tells `CallHealth`
+only about the calls above it. So a fast, small call that succeeds costs a comparison for each
+limit.
 
-One slow call proves nothing, because it may have imported a module. A method is reported from its third
-such call on, until ten minutes after its latest. The count outlasts that report by a day, so that a nightly
-call is named too. Rare failures among many successes do not add up: a success starts their count again,
-unless the method has failed within those ten minutes.
+One slow call proves nothing, because it may have imported a module. A method is reported from its
+third such call on, until ten minutes after its latest. The count is kept for a day after that, so
+that a method which is called once a night is reported too. Rare failures among many successes do
+not add up: a success starts their count again, unless the method has failed within those ten
+minutes.
 
 Only the names of methods and of exception classes are kept, never an argument or the text of an error.
 """
@@ -52,9 +54,9 @@ class CallReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         kind: ``"command"``, ``"query"`` or ``"backfill"``.
         method: Its name.
-        count: The number of such calls.
+        count: The number of calls that came close to the limit, or that failed.
         limit: ``"time"``, ``"bytes"``, ``"values"``, ``"changes"`` or ``"result"``. Empty for failures.
-        used: The part of that limit which the latest such call has used, between 0.5 and 1.
+        used: The fraction of the limit that the latest of those calls has used, between 0.5 and 1.
         error: The class of the latest failure's exception. Empty if there is a ``limit``.
     """
 
@@ -79,10 +81,13 @@ _Counts = dict[tuple[str, str, str], _Count]
 
 
 class CallHealth:
-    """The recorder of one group on this node. Use it on the event loop.
+    """Counts the commands and queries of one group that fail on this node, or come close to a limit.
+
+    Use it on the event loop.
 
     Attributes:
-        failures: Empty unless a method has failed. Only otherwise must `on_success` be called.
+        failures: The counts of the methods that have failed. While it is empty, a caller may skip
+            `on_success`.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -91,12 +96,12 @@ class CallHealth:
         self.failures: Final[_Counts] = {}
 
     def on_use(self, kind: CallKind, method: str, limit: LimitName, used: float) -> None:
-        """Record that a call has used this part of a limit, if that is above `NEAR`."""
+        """Count a call that has used the fraction ``used`` of a limit, if that fraction is above `NEAR`."""
         if used > NEAR:
             self._count(self._near_limit, (kind, method, limit)).used = min(used, 1.0)
 
     def correct_use(self, kind: CallKind, method: str, limit: LimitName, used: float) -> None:
-        """Replace the part that the latest recorded call has used, because that call has gone on."""
+        """Update the fraction of a limit that the last counted call has used, because it has used more."""
         if (count := self._near_limit.get((kind, method, limit))) is not None:
             count.used = min(used, 1.0)
 

@@ -33,7 +33,10 @@ _LINK: Final = "\n\nThat led to:\n\n"
 
 
 class ErrorSite(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The stored and sent form of a `RemoteTraceback`."""
+    """Where an application's exception was raised: the node, the log index and the formatted frames.
+
+    This is the form in which a `RemoteTraceback` is stored and sent.
+    """
 
     node: str
     index: int | None = None
@@ -47,13 +50,13 @@ class ErrorSite(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return RemoteTraceback(self.node, self.index, self.frames)
 
     def annotate(self, failure: CommandFailed) -> CommandFailed:
-        """Store the site in a failure, whose copies then have it as their cause."""
+        """Store this node, log index and traceback in ``failure``, so its copies show them as the cause."""
         vars(failure).update(_node=self.node, _index=self.index, _frames=self.frames)
         return failure
 
 
 def is_unexpected(error: BaseException) -> bool:
-    """Return False for a query's rejection, and for mosaik's own refusal of a query."""
+    """Return True if a query's error suggests a bug: it is neither a rejection nor mosaik's own refusal."""
     if isinstance(error, Rejected | VersionNotInForce):
         return False
     is_refusal = isinstance(error, MosaikError) and not isinstance(error, CommandFailed)
@@ -98,7 +101,10 @@ def _application_frames(error: BaseException) -> deque[tuple[CodeType, int]]:
 
 
 def _format_ends(frames: deque[tuple[CodeType, int]], room: int) -> list[str]:
-    """Take frames from both ends while they fit. The outer ones show who has called a library."""
+    """Format as many traceback frames as fit in ``room`` bytes, taking them from both ends.
+
+    The outermost frames are kept too, because they show where the application called a library.
+    """
     outer, inner = list[str](), list[str]()
     while frames:
         is_outer = len(outer) < len(inner)

@@ -10,9 +10,10 @@ The history keeps or drops a revision as a whole. It drops the oldest one only w
 reach a limit. Otherwise one large delete would leave every watcher behind at once.
 
 The history is replicated state. Only commands add to it, every member drops the same old events,
-and snapshots include it. So a watcher can continue on any member. A slow one delays nobody: it either finds
-its next event, there or among the member's `Holds`, or gets `Compacted`.
-So does a revision of an earlier cluster, because `EventHistory.start_at` continues above it.
+and snapshots include it. So a watcher can continue on any member. A slow watcher delays no one
+else: it either finds its next event, in the history or among the member's `Holds`, or gets
+`Compacted`. A watcher with a revision of an earlier cluster gets `Compacted` too, because
+`EventHistory.start_at` continues above that revision.
 """
 
 from array import array
@@ -55,7 +56,8 @@ class Item(
         key: The key.
         value: The value.
         revision: The revision of the last put of this key.
-        lease: The id of the lease whose end deletes the key, or 0. A key with a TTL has its own.
+        lease: The id of the lease whose end deletes the key, or 0. A key with a TTL has a lease of
+            its own.
         create_revision: The revision of the put that created the key.
         version: The number of puts since the key last did not exist.
     """
@@ -102,10 +104,10 @@ StoredEvent = Event[bytes | None]
 class EventRequest(msgspec.Struct, frozen=True, array_like=True):
     """A request for the events of `key`, or with `prefix` of all keys that start with it.
 
-    It asks for 1 to 1,000 events with a revision above `since`, and waits 0 to 60 seconds for one. A `since`
-    of 0 asks for every event that there has been. With None, the reply has no events and gives the current
-    revision, as of a linearizable read. `skip` is that of the previous page. With `details`, the events
-    have `Event.previous` and `Event.item`.
+    It asks for 1 to 1,000 events with a revision above `since`, and waits 0 to 60 seconds for one.
+    A `since` of 0 asks for every event that there has been. If `since` is None, the reply has no
+    events and gives the current revision, as of a linearizable read. `skip` is the `EventPage.skip`
+    of the previous page. With `details`, the events have `Event.previous` and `Event.item`.
     """
 
     key: str = ""
@@ -147,10 +149,13 @@ class Follower(Protocol):
     """The receiver of the events that a member pushes to one request."""
 
     def add(self, page: EventPage, cluster: bytes, /) -> None:
-        """Take a part of a page, which comes from the cluster with this id."""
+        """Receive the next events of the request. ``cluster`` is the id of the cluster that sent them."""
 
     def is_awaited(self) -> bool:
-        """Return True if a reader waits. Otherwise the request may be cancelled to make room."""
+        """Return True if a reader is waiting for events.
+
+        Otherwise the request may be cancelled to make room.
+        """
         ...
 
 
@@ -177,12 +182,14 @@ class EventHistory:
     `has_internal_keys` hides the keys that start with `INTERNAL` from requests for all keys.
 
     Attributes:
-        revision: That of the newest event, or that at which the cluster started.
+        revision: The revision of the newest event, or the revision at which the cluster started.
         compacted: The newest revision that was dropped. It is the lowest valid ``since``.
         pending: The events of the command that is being applied, until `commit`.
-        before_drop: This member's readers, which are not part of the state. Each is called with the next
-            value of `compacted`, during a command. It is their last chance to scan those events.
-        holds: What this member keeps for its readers. It is no part of the state, and None outside a group.
+        before_drop: The callbacks of this member's readers, which are not part of the state. Before
+            events are dropped, each is called with the next value of `compacted`, as its last
+            chance to scan them.
+        holds: The dropped events that this member keeps for its slow readers. They are no part of
+            the state. None outside a group.
     """
 
     def __init__(
@@ -208,7 +215,10 @@ class EventHistory:
         self.clear()
 
     def set_limits(self, max_events: int, max_bytes: int) -> None:
-        """Replace the constructor's limits, or return to one with 0. The next `trim` applies them."""
+        """Override the limits that were passed to the constructor. 0 restores the constructor's limit.
+
+        The next `trim` applies the new limits.
+        """
         events, least, most = self.default_limits
         self.chosen_limits = max_events, max_bytes
         self.max_events = max_events or events
@@ -253,7 +263,7 @@ class EventHistory:
         return self.revision + bool(self.pending)
 
     def append(self, key: str, value: bytes | None) -> int:
-        """Add an event with a revision of its own, and return that."""
+        """Add an event with a revision of its own, and return that revision."""
         self.publish([Event(self.revision + 1, key, value)], [len(key) + len(value or b"")])
         return self.revision
 
@@ -266,7 +276,8 @@ class EventHistory:
     def publish(self, events: list[StoredEvent], sizes: Iterable[int]) -> None:
         """Add the events of the next revisions, and then drop the revisions beyond the limits.
 
-        That equals one call per revision, unless one adds more to `state_bytes` than its own size.
+        Adding several revisions at once has the same result as one call per revision, unless a
+        revision adds more to `state_bytes` than the size of its events.
         """
         kept, offsets = self._events, self._offsets
         kept += events
@@ -301,7 +312,10 @@ class EventHistory:
             self._start = stop
 
     def _position_of(self, revision: int) -> int:
-        """Return the position of the first event of a revision that is kept, or is the next one."""
+        """Return the list index of a revision's first event.
+
+        The revision must be kept, or be the next one.
+        """
         # The bounds are equal if every revision has one event.
         lowest = self._start + revision - self.compacted - 1
         highest = len(self._events) - (self.revision + 1 - revision)
@@ -347,11 +361,18 @@ class EventHistory:
         return map(self._events.__getitem__, range(start, len(self._events)))
 
     def reaches(self, scope: Scope, since: int) -> bool:
-        """Return True if this member has the events that a reader needs. No command may ask."""
+        """Return True if this member still has the events after ``since`` that a reader of ``scope`` needs.
+
+        A command must not call this, because the answer differs between members.
+        """
         return since >= self.compacted or bool(self.holds and self.holds.covers(scope, since))
 
     def hold(self, scope: Scope, since: int, wait: float = 0.0) -> None:
-        """Keep a reader's events for ``wait`` seconds and until its next step, unless it is too late."""
+        """Keep the events after ``since`` in ``scope`` for a reader, even if the history drops them.
+
+        They are kept for ``wait`` seconds, plus the time until the reader's next request is
+        expected. Nothing happens if those events are gone already.
+        """
         since = since or self._beginning
         if self.holds is not None and self.reaches(scope, since):
             self.holds.add(scope, since, wait)
@@ -364,9 +385,12 @@ class EventHistory:
     def split(
         self, scope: Scope | None, since: int, skip: int
     ) -> tuple[Iterator[StoredEvent], Iterator[StoredEvent]]:
-        """Like `after`, but return the ``skip`` first events of the next revision apart, and use holds.
+        """Return the events after ``since`` as two iterators: the first ``skip`` events, and the rest.
 
-        Revisions that do not concern the scope may be left out.
+        The first iterator has only events of the revision that follows ``since``. Unlike `after`,
+        this also uses the dropped events that were kept for readers of ``scope``. Among those,
+        revisions without a key in ``scope`` may be missing. Raise `Compacted` if needed events are
+        gone.
         """
         since, holds = since or self._beginning, self.holds
         if since < self.compacted and scope and holds and holds.covers(scope, since):
@@ -387,7 +411,10 @@ class EventHistory:
         return map(get, range(start, middle)), map(get, range(middle, stop))
 
     def read(self, request: EventRequest, since: int, scope: Scope | None = None) -> EventPage:
-        """Return one page of the matching events after ``since``. Raise `Compacted` as `split` does."""
+        """Return one page of the matching events after revision ``since``.
+
+        Raise `Compacted` if they are gone.
+        """
         found: list[StoredEvent] = []
         skip = request.skip if since == request.since else 0
         # The revision that is being scanned, and the value of `scanned` at its first event.
@@ -410,7 +437,10 @@ class EventHistory:
         return chain([header], encode_items(drain(events)))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Replace the history. Take only the chunks that `snapshot` produced from the iterator."""
+        """Replace the history with a snapshot's.
+
+        Any chunks after those of the history stay in the iterator.
+        """
         newest, beginning, count = _header_codec.decode(next(chunks, b""))
         self.clear(newest)
         self._beginning = beginning

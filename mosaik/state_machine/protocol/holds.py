@@ -58,7 +58,10 @@ _revision_of: Final = attrgetter("revision")
 
 
 class Scope(NamedTuple):
-    """A reader's range of sort keys. A watch needs all events in it, and a read each key's next event."""
+    """The range of keys that a watch or a range read covers, as sort keys.
+
+    A watch needs all events in the range. A read (`is_read`) needs only the next event of each key.
+    """
 
     low: str
     high: str
@@ -66,7 +69,10 @@ class Scope(NamedTuple):
 
     @property
     def name(self) -> _Name:
-        """What all steps of a reader have in common. The lower bound of a read advances."""
+        """The key that identifies a reader across its requests.
+
+        It omits a read's lower bound, which advances.
+        """
         return None if self.is_read else self.low, self.high
 
 
@@ -79,7 +85,7 @@ class _Hold:
 
 @dataclass(slots=True)
 class _Track:
-    """The holds on one key range by position, and the revisions after ``start`` that are kept for them."""
+    """The readers' holds on one key range, by revision, and the revisions after ``start`` kept for them."""
 
     holds: dict[int, _Hold] = field(default_factory=dict[int, _Hold])
     revisions: deque[int] = field(default_factory=deque[int])
@@ -109,11 +115,18 @@ class Holds(Generic[E]):
         self.oldest: float = inf
 
     def emptied(self) -> Holds[E]:
-        """Return a replacement without holds. Unlike a change, that is safe in another thread."""
+        """Return a new `Holds` without any hold.
+
+        Unlike clearing this object, that is safe on another thread.
+        """
         return Holds(self._clock, self._sort_key, self._size_of)
 
     def add(self, scope: Scope, since: int, wait: float) -> None:
-        """Add or renew a hold. The history must have the events after ``since``, or `covers` be true."""
+        """Keep, or go on keeping, the events after revision ``since`` in ``scope`` for one reader.
+
+        ``wait`` is the seconds that the reader may wait for events. The history must still have the
+        events after ``since``, or `covers` must be true.
+        """
         name, now = scope.name, self._clock()
         if (hold := self._holds.get((name, since))) is None:
             track = self._tracks.get(name) or self._tracks.setdefault(name, _Track())
@@ -147,7 +160,7 @@ class Holds(Generic[E]):
             del self._tracks[name]
 
     def covers(self, scope: Scope, since: int) -> bool:
-        """Return True if every dropped event that a reader needs was spared."""
+        """Return True if every dropped event after ``since`` that a reader of ``scope`` needs was kept."""
         if self._batch:
             self._sift()
         track = self._tracks.get(scope.name)
@@ -158,13 +171,20 @@ class Holds(Generic[E]):
         return not scope.is_read and min(track.holds) < since
 
     def after(self, scope: Scope, since: int) -> Iterator[list[E]]:
-        """Return the events of each revision that was spared for a reader. `covers` must be true."""
+        """Return the kept events after ``since`` for a reader of ``scope``, by revision.
+
+        `covers` must be true.
+        """
         revisions = self._tracks[scope.name].revisions
         later = islice(revisions, bisect_right(revisions, since), None)
         return (self._spared[revision][0] for revision in later)
 
     def on_dropped(self, events: list[E], size: int) -> None:
-        """Take whole revisions, of which the last is above `oldest`."""
+        """Receive events that the history drops, and keep those that a reader needs.
+
+        ``events`` must be whole revisions, of which the last is above `oldest`. ``size`` is their
+        bytes.
+        """
         self._batch += events
         self._batch_bytes += size + _EVENT_OVERHEAD * len(events)
         if self._batch_bytes >= _BATCH_BYTES:
@@ -190,7 +210,7 @@ class Holds(Generic[E]):
                 track.start = max(track.start, track.revisions.popleft())
 
     def _needed(self, batch: list[E]) -> dict[int, list[_Track]]:
-        """Return the revisions of a batch that are needed, and by whom."""
+        """Return the revisions in a batch of dropped events that readers need, with their key ranges."""
         sort_keys = [key if (key := each.key).isascii() else self._sort_key(key) for each in batch]
         order = sorted(range(len(batch)), key=sort_keys.__getitem__)
         sort_keys = [sort_keys[at] for at in order]

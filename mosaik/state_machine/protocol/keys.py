@@ -44,7 +44,7 @@ def text_sort_key(key: str) -> str:
 
 
 def bounds_of(key: str, end: str) -> tuple[str, str]:
-    """Return the lowest `text_sort_key` in a range, and the lowest above it."""
+    """Return the bounds of the range from ``key`` to ``end`` as sort keys. The upper bound is excluded."""
     low = text_sort_key(key)
     if not end:
         return low, low + "\0"

@@ -12,7 +12,7 @@ class ReturnedReader(Protocol):
 
     @cached_property
     def codec(self) -> ResultCodec:
-        """Decodes any result, and encodes those of queries."""
+        """The codec that decodes any result, and encodes the results of queries."""
         ...
 
     @cached_property
@@ -30,5 +30,5 @@ class ReturnedReader(Protocol):
         ...
 
     def event_reader(self, of: Any) -> Callable[[bytes], Any]:
-        """Return what decodes the value of an event, and checks that it has this type."""
+        """Return a function that decodes an event's value, and checks that it has the type ``of``."""
         ...

@@ -16,8 +16,9 @@ class Timers:
     command is applied later, and possibly twice or under another leader. It must therefore carry
     enough for ``apply`` to tell whether it is still valid.
 
-    `command` builds it from the timer's id and the leader's term, and must not change the state. `delays` are
-    in seconds, by id. The leader sets `on_change`, which gets the id of each timer started or cancelled.
+    `command` builds that command from the timer's id and the leader's term, and must not change the
+    state. `delays` are in seconds, by id. The leader sets `on_change`, which gets the id of each
+    timer started or cancelled.
 
     `clock` is the seconds that leaders have measured, as of the last checkpoint. A leader continues from it,
     and `checkpoint` builds the command that advances it, from the leader's reading, applied index and term.

@@ -52,7 +52,8 @@ class KeyType:
     """Converts keys and range bounds to a `Table`'s declared key type, which may be a union.
 
     Args:
-        takes_values: Whether to convert a value to a member that does not equal it.
+        takes_values: Whether to convert a plain value to the enum member that has this value, even
+            if the two do not compare equal.
 
     Attributes:
         exact: The classes whose instances need no conversion.
@@ -191,9 +192,10 @@ class KeyType:
         return any(issubclass(cls, base) for cls in self.exact for base in bases)
 
     def open_tuples(self, prefix: Any) -> int:
-        """Count the tuples at the end of a converted prefix that are too short for their type.
+        """Return how many nested tuples at the end of a range's `prefix` are shorter than declared.
 
-        A longer tuple may follow each of those. Raise `TypeError` for a short one that is not at the end.
+        A key that matches the prefix may have further items in each of those tuples. Raise
+        `TypeError` for a short tuple that is not at the end of the prefix.
         """
         if prefix.__class__ is not tuple or not prefix:
             return 0

@@ -108,8 +108,9 @@ def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
 def stored_key(key: Any, sort_key: bytes) -> Any:
     """Return a key with each time zone in it replaced by the fixed UTC offset of that moment.
 
-    New rules for a zone would move a time away from its sort key. Python also takes both occurrences of a
-    repeated hour for equal within their zone, and neither for equal to a time in another.
+    Otherwise new rules for a zone would move a time away from its sort key. Also, Python takes the
+    two occurrences of a repeated hour as equal within their zone, and takes neither as equal to a
+    time in another zone.
     """
     parts: Any = key
     if type(key) in (str, int) or _AWARE[0] not in sort_key or isinstance(key, Enum):

@@ -39,7 +39,10 @@ from mosaik.state_machine.values.shapes import (
 
 
 def is_foreign(shape: Shape, names: Names) -> bool:
-    """Return True if another kind of class saved these parts, so that they need `convert`."""
+    """Return True if the saved parts with these `names` come from another kind of class, and need `convert`.
+
+    An example is a value that was saved as a dataclass, and whose class is now a Pydantic model.
+    """
     if is_model(shape.cls):
         return FIELDS_SET not in names or (EXTRA in names) == shape.cls.__pydantic_root_model__
     return FIELDS_SET in names or not all(map(shape.holds, names))
@@ -48,7 +51,8 @@ def is_foreign(shape: Shape, names: Names) -> bool:
 def convert(shape: Shape, saved: dict[str, Any], *, may_drop: bool) -> dict[str, Any]:
     """Convert a record's saved parts to those that its present kind of class expects.
 
-    Raise `UnsupportedValue` for an attribute that has no room, unless `may_drop`.
+    Raise `UnsupportedValue` for a saved attribute that the class cannot hold, unless `may_drop` is
+    set.
     """
     cls = shape.cls
     parts = {name: it for name, it in saved.items() if name not in (FIELDS_SET, EXTRA, PRIVATE)}
@@ -102,7 +106,8 @@ def is_left_to_class(cls: Any, name: str) -> bool:
 def class_defaults(cls: Any) -> dict[str, Any]:
     """Return the class-level defaults that an instance shows for the fields that it does not store.
 
-    A dataclass leaves a default with `init=False` there, and msgspec one that it did not decode.
+    A dataclass leaves the default of a field with `init=False` on the class, and msgspec does so
+    for a field that it did not decode.
     """
     names = (it.name for it in fields_of(cls) if not is_left_to_class(cls, it.name))
     found = {name: getattr_static(cls, name, NODEFAULT) for name in names}

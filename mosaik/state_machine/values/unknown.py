@@ -28,8 +28,8 @@ from mosaik.state_machine.values.shapes import ATOMS, shape_of
 class Unknown:
     """In a result or an event, a value that only a newer version of the machine declares.
 
-    It takes the place of a new member of an enum or a `Literal`, or of an instance of a new class. A
-    command cannot hold it.
+    It replaces a new member of an enum or a `Literal`, or an instance of a new class, which this
+    code lacks. A command cannot take it as an argument.
 
     Attributes:
         type_name: The name of the enum or class. Empty for a `Literal`.

@@ -36,7 +36,7 @@ _GROWTH: Final = 8
 
 
 class Window(NamedTuple):
-    """One log's share of a store, in log indexes.
+    """The range of a store's indexes that belongs to one log, expressed in the log's indexes.
 
     Attributes:
         offset: The store index minus the log index.
@@ -132,5 +132,8 @@ class Window(NamedTuple):
 
 
 def _count(first: int, segment: bytes) -> int:
-    """Return how many entries a segment claims to have. It begins with its last index, in the clear."""
+    """Return how many entries a segment claims to have.
+
+    A segment begins with the index of its last entry, which is never encrypted.
+    """
     return max(1, min(int.from_bytes(segment[:8]) - first + 1, _SPAN))

@@ -63,7 +63,10 @@ def run_self_test(store: StoreThread, write: BatchWriter, *, durable: bool) -> N
 
 
 class _SelfTest:
-    """The steps of the test. Each relies on what the earlier ones have shown, so its hint is specific."""
+    """The steps of the test that mosaik runs on a new store.
+
+    Each step relies on what the earlier steps have shown, so a failure can give a specific hint.
+    """
 
     def __init__(self, store: StoreThread, write: BatchWriter) -> None:
         self._store = store

@@ -198,7 +198,10 @@ class Manifest:
             self._mark(identity).unlink()
 
     def set_configured(self, entry: ManifestEntry, *, is_configured: bool) -> None:
-        """Record whether the configuration chose a log's store. It is not synced; each join repeats it."""
+        """Record whether the configuration, rather than the program, chose a log's store.
+
+        The record is not synced, because each join writes it again.
+        """
         path = self._configured_mark(entry)
         with suppress(OSError):  # Without the mark, a move only waits for a join.
             if not is_configured:
@@ -216,7 +219,10 @@ class Manifest:
         return self._path(entry.key, entry.machine).with_suffix(".configured")
 
     def put_name(self, identity: LogIdentity, name: str) -> None:
-        """Record the name of a log's group, of at most 64 bytes. It is not synced; each join repeats it."""
+        """Record the name of a log's group, of at most 64 bytes.
+
+        The record is not synced, because each join writes it again.
+        """
         path = self._mark(identity).with_suffix(f".{name.encode().hex()}{_NAME}")
         with _translate_errors(path, "written"), self._adding(path.name), suppress(FileExistsError):
             path.touch(0o600, exist_ok=False)

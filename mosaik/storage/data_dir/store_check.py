@@ -103,7 +103,10 @@ def open_unrecorded(where: str | StorageURL | AnyStorage, *, peer: bytes) -> Sto
 
 
 class StoreCheck:
-    """The check of one log against the manifest. It also keeps the log's entry current while it is open."""
+    """Checks that a log is in the store that the data directory's manifest records for it.
+
+    While the log is open, this object also keeps the log's manifest entry up to date.
+    """
 
     def __init__(self, data_dir: Path, identity: LogIdentity, location: str = "") -> None:
         self._manifest: Final = Manifest(data_dir)

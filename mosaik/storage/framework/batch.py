@@ -294,7 +294,7 @@ class _Draft:
         self.record_is_current = False
 
     def prune(self, up_to: int) -> None:
-        """Remove the entries up to ``up_to``, or all of them if that is beyond the end."""
+        """Remove the entries up to ``up_to``, or all entries if ``up_to`` is beyond the end of the log."""
         if up_to < 0:
             raise _BatchError(f"prune_to {up_to} is not an index")
         up_to = min(up_to, self.last_id.index)

@@ -49,7 +49,7 @@ class LogCatalog:
         self._by_key: dict[bytes, list[bytes]] | None = None
 
     def groups(self) -> list[bytes]:
-        """Return the group ids of the stored logs, then those of lost logs that still have a mark."""
+        """Return the group ids of the stored logs, then the ids of lost logs that the watermark lists."""
         stored = [key for key in self.engine.logs() if key != STORE_KEY]
         marked = self._watermark.logs if self._watermark is not None else []
         return [*stored, *sorted(key for key in {*marked} - {*stored} if self.mark(key) != Mark())]

@@ -189,9 +189,10 @@ def last_stored_index(metadata: LogMetadata, last_segment: tuple[int, bytes] | N
 def rebuild_term_starts(
     metadata: LogMetadata, segments: ReadSegments, max_index: int
 ) -> TermStarts:
-    """Return a log's term starts, including those of the readable entries after its faulty entry.
+    """Return a log's term starts, including the starts among the readable entries after its faulty entry.
 
-    Any batch written since the fault has removed the latter from the metadata.
+    These later starts must be found again, because any batch written since the fault has removed them from
+    the metadata.
     """
     starts = starts_before(metadata.term_starts, metadata.faulty_index)
     with suppress(CorruptEntry):  # The engine cannot read any further.

@@ -28,7 +28,10 @@ def erase_pruned(store: EngineStore, log: GroupLog[Any]) -> bool:
 
 
 def erase_free_space(store: EngineStore) -> bool:
-    """Have the engine rewrite its files, or return False if it cannot. It blocks all logs."""
+    """Have the engine rewrite its files to erase deleted data.
+
+    Return False if it cannot do that. All logs of the store are blocked during the rewrite.
+    """
     if store.rewriter is None:
         return False
     with store.exclusive():

@@ -20,7 +20,10 @@ C = TypeVar("C")
 
 
 class LogHost(Protocol):
-    """The members of an `EngineStore` that the users of a log need. That class imports this module."""
+    """The part of `EngineStore` that a log and its users need.
+
+    This is a protocol because the module of `EngineStore` imports this module.
+    """
 
     @property
     def url(self) -> str: ...

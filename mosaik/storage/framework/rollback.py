@@ -126,7 +126,10 @@ def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Pa
 
 
 def set_watermark_aside(path: Path) -> None:
-    """Free the place of a deleted store's watermark. It still guards copies of that store's database."""
+    """Archive a deleted store's watermark, so that a new store can use its path.
+
+    The archived watermark still detects an outdated copy of the deleted store's database.
+    """
     if (header := _header_of(path)) is not None:
         _archive_watermark(path, header)
     else:

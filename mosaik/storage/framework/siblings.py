@@ -31,7 +31,10 @@ class HasSiblings(Protocol):
         ...
 
     def meet(self, own: bytes, others: Iterable[bytes]) -> set[bytes]:
-        """Show the node ``own`` on the server until this engine closes, and return those that do so too."""
+        """Announce the node ``own`` on the database server until this engine closes.
+
+        Return the nodes among ``others`` that have announced themselves there too.
+        """
         ...
 
 

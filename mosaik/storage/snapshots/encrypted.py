@@ -91,7 +91,10 @@ class EncryptedSnapshotStore:
         return require_key(self._keys, key_id, f"the snapshot {name}", self.url)
 
     async def rewrite(self, prefix: str) -> None:
-        """Move the objects that have a previous key to the first key. Corrupt ones stay."""
+        """Re-encrypt with the current key every object that has a previous key.
+
+        Corrupt objects are left as is.
+        """
         previous = {key.id: key for key in self._keys if key.id != self._keys[0].id}
         for name, key_id in await self._list(prefix):
             if key := previous.get(key_id):

@@ -45,7 +45,10 @@ class ReplicasDiffer(AssertionError):
 
 
 class StatePart(msgspec.Struct, frozen=True):
-    """One part of a machine's state. ``opaque`` names the classes that the digest does not cover."""
+    """A part of a machine's state, with a digest by which replicas are compared.
+
+    ``opaque`` names the classes that the digest does not cover.
+    """
 
     digest: str
     opaque: tuple[str, ...]
@@ -193,7 +196,7 @@ def _format_difference(
 
 
 def _excerpts(texts: Sequence[str]) -> list[str]:
-    """Shorten the texts. Long ones start at the first differing item."""
+    """Return an excerpt of each text. If any text is long, the excerpts start at the first differing item."""
     common = common_prefix(texts)
     start = 0
     if any(len(each) > _MAX_SHOWN for each in texts) and ", " in common:

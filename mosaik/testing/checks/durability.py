@@ -128,7 +128,10 @@ def _has_command(entry: Entry[Any] | None, command: Any) -> bool:
 
 
 def _find_divergence(logs: Mapping[str, Sequence[Entry[Any]]], last: int) -> Iterable[str]:
-    """Compare the committed part of the logs. Later entries may be those of a deposed leader."""
+    """Yield a message for each difference between the logs up to the committed index ``last``.
+
+    Later entries may differ legitimately, because a deposed leader may have written them.
+    """
     for name, log in logs.items():
         if isinstance(log, StoredLog) and log.snapshot is not None:
             _, index, checksum = log.snapshot.last_included

@@ -18,10 +18,11 @@ def check_machine(
 ) -> None:
     """Search for a sequence of commands, queries and delays that breaks a `Machine` or a `StateMachine`.
 
-    Arguments come from the annotations, with awkward values, and from earlier arguments and results.
-    Delays fire timers. The same code gets the same sequences. A sequence fails if:
+    Arguments are generated from the type annotations, including edge cases, or reused from earlier
+    arguments and results. Delays fire timers. The search is deterministic: unchanged code gets the same
+    sequences in every run. A sequence fails if:
 
-    * a command raises anything but `Rejected`, or a query anything but that or a `LookupError`;
+    * a command raises anything but `Rejected`, or a query anything but `Rejected` or a `LookupError`;
     * a step takes two seconds of CPU time;
     * a query changes the state;
     * the invariant does not hold.
@@ -30,10 +31,12 @@ def check_machine(
 
     * a row, an event or a command's result cannot be saved, or one object is in two rows;
     * a result or the state differs after a change of leader, as when a module's global holds state;
-    * it differs if the dicts are real ones instead of views, as when an encoder has a fallback.
+    * a result or the state differs if the dicts are real ones instead of views, as when an encoder has a
+      fallback.
 
-    The last two are checked on up to 20 sequences, in forked processes. They ignore values that vary
-    from run to run. Where there is no `fork`, that includes those which depend on a global.
+    The last two conditions are checked on up to 20 sequences, in forked processes. These checks ignore
+    values that vary from run to run. On a system without `fork`, they also ignore values that depend on a
+    global.
 
     The commands and queries of a `StateMachine` come from its `command_type` and `query_type`. A
     sequence also fails if:

@@ -99,7 +99,7 @@ def _time_limit() -> Generator[None]:
 
 
 class _Run(MachineHarness[Any]):
-    """One sequence: its steps and its values."""
+    """A harness that runs one generated sequence, and records its steps and the values that it has seen."""
 
     def __init__(self, factory: Factory) -> None:
         super().__init__(factory)

@@ -22,9 +22,10 @@ class HarnessTask(NamedTuple):
 
     Attributes:
         name: The task's name.
-        arguments: Its arguments by name. It is empty if the machine lacks the task, or cannot read them.
+        arguments: The task's arguments by name. The mapping is empty if the machine lacks the task, or
+            cannot read them.
         id: See `mosaik.TaskRun`.
-        delay: The seconds until it is due, or 0.
+        delay: The seconds until the task is due, or 0.
         key: See `Task.using`.
         queue: See `Task.using`.
         failures: The number of runs that have failed.
@@ -83,7 +84,7 @@ class HarnessTasks:
         return sum(self._execute(RetryTasks([each])) for each in ids)
 
     def pause(self, function: str) -> bool:
-        """Make `MachineHarness.run_tasks` leave a function out. Return False if it was paused already."""
+        """Make `MachineHarness.run_tasks` skip a function's tasks. Return False if it was paused already."""
         return self._set_paused(function, is_paused=True)
 
     def resume(self, function: str) -> bool:

@@ -40,7 +40,7 @@ _COVERAGE_TIMEOUT: Final = 10.0
 
 
 class NodeResult(NamedTuple):
-    """What `ClusterNode.execute` returns. As with a `Group`'s `Applied`, `int()` gives the index.
+    """The result of `ClusterNode.execute`. As with a `Group`'s `Applied`, `int()` gives the index.
 
     Attributes:
         index: The command's log index.
@@ -267,7 +267,7 @@ class ClusterNode:
             The pair of the command's log `index` and the state machine's `result`.
 
         Raises:
-            Rejected: The state machine refused it. The error has the machine's own class.
+            Rejected: The state machine refused the command. The error has the machine's own class.
             CommandFailed: The command of a `Machine` raised or exceeded a limit.
             RequestFailed: The node replied with another error. `kind` is the name of the error's type.
             CodecError: The result has classes of a machine that this process cannot create.
@@ -291,7 +291,7 @@ class ClusterNode:
             The state machine's result.
 
         Raises:
-            Rejected: The state machine refused it. The error has the machine's own class.
+            Rejected: The state machine refused the query. The error has the machine's own class.
             RequestFailed: The node replied with another error. `kind` is the name of the error's type.
             CodecError: The result has classes of a machine that this process cannot create.
             ProcessEnded: The node exited, or the timeout expired.
@@ -326,8 +326,8 @@ class ClusterNode:
             A mapping with `leader` (the leader's peer id), `is_leader`, `applied` (the
             applied index), `restored` (the index of the snapshot from which the state was
             restored, or 0), `log_position` (the term and index of the last entry),
-            `machine_version` (the version in force) and `capabilities` (those of its store, or None
-            while that is not open).
+            `machine_version` (the version in force) and `capabilities` (the capabilities of its store, or
+            None while the store is not open).
         """
         status: Mapping[str, Any] = await self.process.request("status")
         return status

@@ -54,7 +54,7 @@ class Faults:
         done: Whether the cluster has recovered from `count` faults. Without a count, from one fault
             of each kind.
         began: The `time.monotonic` at which the block began.
-        ended: The one at which it ended, or infinity.
+        ended: The `time.monotonic` at which the block ended, or infinity while it runs.
     """
 
     def __init__(self, seed: int) -> None:

@@ -20,7 +20,10 @@ POLL_INTERVAL: Final = 0.05
 
 
 class ClusterControls(Protocol):
-    """What the random faults and the final check use of `Cluster`, which imports them."""
+    """The part of `Cluster` that the random faults and the final consistency check use.
+
+    This is a protocol because the module of `Cluster` imports their modules.
+    """
 
     @property
     def nodes(self) -> Sequence[ClusterNode]: ...

@@ -95,7 +95,7 @@ def _setting(timeline: Timeline, section: str, name: str) -> list[str]:
 
 
 def _causes(error: BaseException) -> list[BaseException]:
-    """Return an exception and its causes. For a task group's, return those of its members."""
+    """Return an exception and its causes. For an exception group, return its members and their causes."""
     if isinstance(error, BaseExceptionGroup):
         members = cast("BaseExceptionGroup[BaseException]", error).exceptions
         return [cause for member in members for cause in _causes(member)]

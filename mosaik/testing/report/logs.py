@@ -49,7 +49,7 @@ class Record(msgspec.Struct):
 
     @property
     def has_users_line(self) -> bool:
-        """Whether it names a line outside mosaik and the standard library."""
+        """Whether the error's text names a source line outside mosaik and the standard library."""
         frames = map(_line, _FRAME.finditer(self.text))
         return self.origin is not None or any(each.is_foreign for each in frames)
 
@@ -57,8 +57,8 @@ class Record(msgspec.Struct):
 def first_errors(log: Path, start: int) -> list[Record]:
     """Return the first error after byte `start`, the first with a user's line, and the first fatal one.
 
-    These are often the same. An injected fault counts only if it was fatal. A warning counts if it has a
-    user's line, as that of a store which hangs does.
+    These are often the same error. An injected fault counts only if it was fatal. A warning counts if it
+    names a line of the user's code, such as the warning about a store that hangs.
     """
     found: dict[str, Record] = {}
     with suppress(FileNotFoundError), log.open("rb") as file:

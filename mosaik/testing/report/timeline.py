@@ -77,7 +77,10 @@ class Timeline:
 
 
 class Lane:
-    """One node's part of a timeline. It has a timeline to itself until it joins a cluster's."""
+    """The events of one node in a crash test's timeline.
+
+    A lane has a timeline of its own until `join` adds it to the timeline of a cluster.
+    """
 
     def __init__(self, name: str, log: Path, settings: Mapping[str, Any]) -> None:
         self.name: Final = name
@@ -111,7 +114,7 @@ class Lane:
             self._timeline.events.append(Event(time.monotonic(), self.name, track, state, text))
 
     def fault(self, track: Track, text: str) -> None:
-        """Record a fault. Earlier ones on the same track stay in force."""
+        """Record a fault in the timeline. Earlier faults on the same track stay in force."""
         earlier = "" if track == "mark" else self._states.get(track, "")
         self.record(
             track, "; ".join(dict.fromkeys(filter(None, [*earlier.split("; "), text]))), text
@@ -142,7 +145,7 @@ def forget_stopped(keep: int = 0) -> None:
 
 
 def begin_call(operation_id: int, request: Any, client: Hashable, *, is_command: bool) -> Call:
-    """Add a call to the timeline of each running cluster, or else to that of the latest one.
+    """Add a call to the timeline of each running cluster, or else of the latest cluster.
 
     A recorder does not know its cluster, since the test may build its own `Client` or `Group`.
     """

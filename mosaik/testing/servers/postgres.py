@@ -37,9 +37,10 @@ def postgres_server(
 ) -> DatabaseServer:
     """Return a new PostgreSQL server, not yet started. Its user and its database are `postgres`.
 
-    It is a container if the extra `containers` is installed and `docker version` succeeds. Otherwise it
-    is a process of this machine's PostgreSQL, with a data directory of its own, which needs Linux.
-    To insist on one, set the environment variable `MOSAIK_TEST_SERVERS` to `container` or `process`.
+    The server is a container if the extra `containers` is installed and `docker version` succeeds.
+    Otherwise it is a process of this machine's PostgreSQL, with a data directory of its own, which needs
+    Linux. To choose the kind yourself, set the environment variable `MOSAIK_TEST_SERVERS` to `container` or
+    `process`.
 
     Args:
         settings: Server settings, as in `postgresql.conf`. `wal_writer_delay` defaults to 10 s, so

@@ -20,7 +20,7 @@ class DatabaseServer(ABC):
 
     Attributes:
         host: The host at which the server can be reached, once it has been started.
-        port: Its port, or 0 before the first start.
+        port: The server's port, or 0 before the first start.
         password: The password that was generated for the server, if any.
     """
 

@@ -24,7 +24,10 @@ _MAX_DURATION: Final = timedelta(microseconds=_MAX_INTEGER)
 
 
 class Kind(Enum):
-    """What a column holds besides nulls. An `INSTANT` is a `datetime` with a zone."""
+    """The type of the values in a column of an export, apart from nulls.
+
+    An `INSTANT` is a `datetime` with a time zone.
+    """
 
     BOOLEAN = auto()
     INTEGER = auto()
@@ -72,7 +75,7 @@ class Heading(NamedTuple):
 
 
 class Column:
-    """One column of a declared type."""
+    """A column of an export, whose values have one declared type."""
 
     def __init__(self, name: str, of: Type, plain: Plain) -> None:
         self._name = name
@@ -159,7 +162,10 @@ class Column:
 
 
 def _kind_of_repr(text: str) -> Kind:
-    """Return the kind of an enum's member. One without a recorded value is exported by its name."""
+    """Return the kind of column for an enum member, given the ``repr`` of the member's value.
+
+    A member without a recorded value is exported by its name, as text.
+    """
     if not text or text.endswith(("'", '"')):
         return Kind.TEXT
     return Kind.INTEGER if text.removeprefix("-").isdigit() else Kind.JSON

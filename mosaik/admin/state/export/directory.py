@@ -51,7 +51,7 @@ def write_directory(
     format: str,
     progress: ProgressTracker,
 ) -> dict[Path, int]:
-    """Do `State.export`."""
+    """Write each wanted attribute to a file in ``directory``. This implements `State.export`."""
     plain = Plain(attributes.classes.schema)
     names = _select(attributes, wanted)
     counts: dict[Path, int] = {}

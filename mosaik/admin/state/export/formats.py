@@ -89,7 +89,10 @@ def find_formulas(headings: list[Heading], batch: list[list[Any]]) -> Iterator[s
 
 
 def find_formula_headings(headings: list[Heading]) -> list[str]:
-    """Do `find_formulas` for the header. The caller of a command may have named an extra field."""
+    """Return the column names that a spreadsheet would run as formulas.
+
+    Column names are untrusted, because the caller of a command may have named a model's extra field.
+    """
     return [each.name for each in headings if _is_formula(each.name)]
 
 

@@ -83,7 +83,7 @@ class Plain:
         return self._fields[record]
 
     def fields(self, value: Any, record: Reference) -> dict[str, Any] | None:
-        """Return the fields of a value without the retired ones, or None if it is of another class."""
+        """Return a value's fields without the retired fields, or None if the value is not a ``record``."""
         cls = self.schema.classes[record.name]
         if cls.kind is ClassKind.TYPED_DICT:
             fits = value.__class__ is dict and all(type(key) is str for key in value)

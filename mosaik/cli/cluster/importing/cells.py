@@ -83,7 +83,10 @@ class CellReader:
         return value
 
     def read_extra(self, cell: Any) -> Any:
-        """Do `read` for a model's extra field. Its column has a cell also in the rows that lack it."""
+        """Read the cell of a model's extra field, and return `OMITTED` if its value is None.
+
+        The field's column has a cell even in the rows whose model lacks the field.
+        """
         value = self.read(cell)
         return OMITTED if value is None else value
 

@@ -35,7 +35,10 @@ class _Fields:
             self.extra = CellReader(values, is_optional=True, is_text=is_text)
 
     def sources(self, columns: Mapping[str, str], others: Set[str] = frozenset()) -> list[_Source]:
-        """Return the source of each name that is one of its fields. ``others`` are no extra fields."""
+        """Return the source of each column that is a field of this type.
+
+        If the type allows extra fields, every further column is one, unless its name is in ``others``.
+        """
         sources: list[_Source] = []
         for name, column in columns.items():
             if name in self.readers:
@@ -46,7 +49,10 @@ class _Fields:
 
 
 class _Layout(NamedTuple):
-    """Where rows with these columns have the arguments and, unless it is one cell, the record's fields."""
+    """The columns from which a row of an import takes a command's arguments and a record's fields.
+
+    ``record`` is None unless the record's fields are spread over several columns.
+    """
 
     columns: tuple[str, ...]
     arguments: list[_Source]
@@ -66,7 +72,7 @@ class CommandBuilder:
         if self._record_name:
             self._record = _Fields(types[self._record_name], is_text=is_text)
             self._takes += f"; or in place of {records[0]}: {', '.join(self._record.readers)}"
-        #: That of the previous row, which the next one usually has too.
+        #: The layout of the previous row, which the next row usually has too.
         self._layout: _Layout | None = None
 
     def build(self, cells: dict[str, Any]) -> Any:

@@ -56,7 +56,10 @@ class RowFile(ABC):
 
     @abstractmethod
     def rows(self) -> Iterator[Any]:
-        """Yield each row for `cells`. It checks as little as it can, so that a bad row can be skipped."""
+        """Yield each raw row of the file, to be passed to `cells`.
+
+        Rows are checked as little as possible here, so that an import can skip a bad row.
+        """
 
     @abstractmethod
     def cells(self, row: Any) -> dict[str, Any]:

@@ -22,7 +22,7 @@ from mosaik.groups.importing import describe_outcome
 
 
 class FileImport:
-    """One run of ``mosaik execute --rows``."""
+    """The import of one file by ``mosaik execute --rows``."""
 
     def __init__(
         self, path: Path, file: RowFile, builder: CommandBuilder, skip: int, *, as_json: bool

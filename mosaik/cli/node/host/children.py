@@ -58,7 +58,10 @@ class Child:
             self._loop.call_soon_threadsafe(callback, argument)
 
     async def terminate(self, timeout: float) -> None:
-        """Ask the process to exit, and then those that it leaves. Kill them after ``timeout`` seconds."""
+        """Ask the process to exit, and then ask its remaining descendants to exit.
+
+        Any process that still runs after ``timeout`` seconds is killed.
+        """
         if self._is_killed:
             return
         with suppress(TimeoutError):
@@ -107,10 +110,12 @@ class Command(Child):
 
 
 class MemberProcess(Child):
-    """A member. ``on_edit`` is called for each `Notice.EDITED`.
+    """The child process that runs the member under ``mosaik node -- COMMAND``.
+
+    ``on_edit`` is called each time that the member sends `Notice.EDITED`.
 
     Attributes:
-        problems: Those of its last answer to `Request.RELOAD`.
+        problems: The problems that the member reported in its last answer to `Request.RELOAD`.
     """
 
     def __init__(self, launch: Launch, on_edit: Callable[[], None]) -> None:

@@ -16,14 +16,16 @@ from mosaik._system.locked_files import LockedFiles
 
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True):
-    """How to run a member. It goes through the pipe, because a storage URL may hold a password.
+    """The instructions with which the parent process starts a member process.
+
+    They are sent through a pipe instead of the command line, because a storage URL may hold a password.
 
     Attributes:
         directory: The working directory. Its links are not resolved, so that ``current`` can move.
-        config_file: The configuration file, likewise.
+        config_file: The configuration file. Its links are not resolved either.
         arguments: The settings that override the file.
         reloads: Whether each edit is deployed.
-        is_successor: Whether another member still runs. This one then checks its code, and waits.
+        is_successor: Whether another member still runs. The new member then checks its code, and waits.
         witness_files: The directory that the members share with the command; see `mosaik.replica.witness`.
     """
 
@@ -51,11 +53,11 @@ class Notice(StrEnum):
 
     #: From a successor: the groups would accept its code. Otherwise it says why not, and exits.
     ACCEPTED = "accepted"
-    #: It has opened its stores.
+    #: The member has opened its stores.
     STARTED = "started"
-    #: It is about to exit because of an error. That is the event's only problem.
+    #: The member is about to exit because of an error. The error is the event's only problem.
     FAILED = "failed"
-    #: It has caught up in all its groups.
+    #: The member has caught up in all its groups.
     ONLINE = "online"
     #: Whether the code on disk differs from the code that runs. The problems are those of the keys.
     CHANGED = "changed"

@@ -268,7 +268,10 @@ class _Supervisor:
         self._command.forward(signum)
 
     async def _outlast_interrupt(self) -> None:
-        """Return once the command has survived its last SIGINT. Its exit cancels this call."""
+        """Wait until the command has kept running for `_INTERRUPT_TIMEOUT` after its last SIGINT.
+
+        If the command exits, this call is cancelled.
+        """
         while (interrupted_at := self._interrupted_at) is not None:
             await asyncio.sleep(interrupted_at + _INTERRUPT_TIMEOUT - time.monotonic())
             if self._interrupted_at == interrupted_at:

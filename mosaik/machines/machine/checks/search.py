@@ -19,7 +19,8 @@ class MisfitSearch:
         machine: The name of the machine's class.
         applied: Returns the applied rows.
         name_row: Names a row, given the rows, the attribute's name and label, and the row's sort key.
-        judge_calls: If given, yields a refusal or "" for each call that a timer or task holds.
+        judge_calls: If given, yields for each call in a timer or task why the code refuses it, or
+            "".
     """
 
     def __init__(
@@ -68,7 +69,10 @@ class MisfitSearch:
         return misfit.text if misfit else ""
 
     def _candidates(self, rows: Rows) -> Iterator[tuple[str, Any, Row | None]]:
-        """Yield the attribute, sort key and cells of each row to check, the previous misfit first."""
+        """Yield the attribute, sort key and cells of each row to check.
+
+        The last offending row comes first.
+        """
         if self._suspect is not None:
             name, sort_key = self._suspect
             collection = rows.collections.get(name)

@@ -18,7 +18,10 @@ _scopes: Final = WeakKeyDictionary[type, tuple[dict[str, Any], dict[str, Any]]](
 
 
 def remember_scope(cls: type) -> None:
-    """Record the names that the annotations of a class may use. Call it from `__init_subclass__`."""
+    """Remember the names in scope at a class statement, so that its annotations can be evaluated later.
+
+    Call this from `__init_subclass__`.
+    """
     frame = currentframe()
     assert frame is not None
     while frame.f_back and frame.f_code.co_name in (
@@ -70,7 +73,7 @@ def require_supported(
 
 
 def bind_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, dict[Any, Any]]:
-    """Return what the type variables stand for in a class with these arguments, and in each base."""
+    """Return the value of each type variable of `cls` and its bases, given the type `arguments` of `cls`."""
     own = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
     found: dict[type, dict[Any, Any]] = {}
     for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):

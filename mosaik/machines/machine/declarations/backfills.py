@@ -60,7 +60,7 @@ class BackfillMethod(TypedMethod[Any, Any]):
         return mappings[self.over]
 
     def visitor(self, machine: Any, call: Any) -> Callable[[Any, Any], None]:
-        """Return a function that runs a call for one key and row."""
+        """Return a function of key and row that runs this backfill on `machine` with `call`'s arguments."""
         function = self.function
         named: dict[str, Any] = msgspec.structs.asdict(call)
         keywords = keyword_only_names(function)
@@ -100,17 +100,19 @@ class _BackfillDecorator(Protocol):
 def backfill(over: str, *, name: str | None = None) -> _BackfillDecorator:
     """Declare a method of a `Machine` that the leader calls for each row of an attribute, between commands.
 
-    The method takes the key, the row, and then annotated arguments as a command does. It may do all that a
-    command may, and returns None. `MachineContext.start` starts it, for all rows or for a range of a `Table`.
+    The method takes the key, the row, and then annotated arguments as a command does. It may do all
+    that a command may, and returns None. `MachineContext.start` starts the backfill, for all rows
+    or for a range of a `Table`.
 
-    A key that the attribute has from the start until its turn is visited exactly once, with its value at
-    that moment, also through changes of leader. A key that is added later may not be. If the method raises,
-    even `Rejected`, the backfill stops before that row, and is retried as a failed timer is.
+    Each key that exists from the start of the backfill until the backfill reaches it is visited
+    exactly once, even if the leader changes. The method sees the key's value at that moment. A key
+    that is added after the start may or may not be visited. If the method raises, even `Rejected`,
+    the backfill stops before that row, and is retried as a failed timer is.
 
     Args:
         over: The name of an attribute that is a `Table` or a `dict`.
-        name: The backfill's name in the log. By default it is the method's name. Pass the old name when
-            you rename one that may be running.
+        name: The backfill's name in the log. By default it is the method's name. Pass the old name
+            when you rename a backfill that may be running.
 
     Raises:
         ConfigError: The attribute or the method's signature is invalid.

@@ -40,7 +40,10 @@ _REMEDY: Final = (
 
 
 def with_enforced_constraints(of: Any, where: str) -> Any:
-    """Return an argument's type with a `msgspec.Meta` for each constraint. Raise `ConfigError` otherwise."""
+    """Return an argument's type with a `msgspec.Meta` added for each of its Pydantic constraints.
+
+    Raise `ConfigError` for a constraint that msgspec cannot enforce.
+    """
     try:
         return _translated(of, ())
     except TypeError as error:

@@ -15,7 +15,9 @@ from mosaik.state_machine.protocol.schema_change import SchemaChange
 
 
 class Defaults(NamedTuple):
-    """The decoded defaults of one `MachineSpec`. Where it has none, the code's default applies.
+    """The decoded default values that the log records in one `MachineSpec`.
+
+    Where the spec records no default, the default in the code applies.
 
     Attributes:
         fields: The defaults of fields, by class and field name.
@@ -31,7 +33,10 @@ class Defaults(NamedTuple):
     contradicted: Mapping[object, tuple[str, SchemaChange]] = MappingProxyType({})
 
     def refusals(self, flags: Container[str]) -> dict[object, SchemaChange]:
-        """Return the refusal for each default that this code's type forbids, if its usage flag is set."""
+        """Return the reason for refusal of each default that rows rely on, but that this code's type forbids.
+
+        `flags` are the usage flags that are set. They tell which defaults the rows rely on.
+        """
         return {key: refusal for key, (flag, refusal) in self.contradicted.items() if flag in flags}
 
     def without_unfit(self) -> "Defaults":

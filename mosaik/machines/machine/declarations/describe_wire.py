@@ -44,7 +44,10 @@ class WireDescriber:
         self._marks = Marks(None)
 
     def arguments(self, call: Any) -> dict[str, ShortSlot]:
-        """Return the slots of a call's struct. Raise `ConfigError` for a `Retired()` without a default."""
+        """Return how each argument of a call class is encoded, by its key in the encoding.
+
+        Raise `ConfigError` if an argument or field is marked with `Retired()` but has no default.
+        """
         self._call, self._marks = call, Marks(call)
         (struct,) = members_of(type_info(call))
         assert isinstance(struct, inspect.StructType)

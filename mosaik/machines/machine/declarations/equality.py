@@ -14,7 +14,7 @@ from mosaik.state_machine.values.keys import sort_key_of
 
 
 def equality_of(cls: Any) -> Equality:
-    """Return how a record class compares its instances."""
+    """Return how a class with fields compares its instances: by its fields, identity, or its own code."""
     owner = _owner_of_eq(cls)
     if issubclass(cls, msgspec.Struct) and owner.__module__.startswith("msgspec"):
         return Equality.FIELDS if cls.__struct_config__.eq else Equality.IDENTITY
@@ -31,7 +31,10 @@ def equality_of(cls: Any) -> Equality:
 
 
 def ignored_fields(cls: Any) -> set[str]:
-    """Name the fields that a generated `__eq__` leaves out, which a class may have inherited."""
+    """Return the names of the fields that a class's generated `__eq__` ignores.
+
+    The method may be inherited.
+    """
     owner = _owner_of_eq(cls)
     if is_attrs_class(owner):
         compared = {each.name for each in owner.__attrs_attrs__ if each.eq}

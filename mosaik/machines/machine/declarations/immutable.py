@@ -60,7 +60,10 @@ _METHODS: Final = (MethodType, BuiltinMethodType, MethodWrapperType)
 
 
 def require_immutable(where: str, value: object, machine: object = None) -> None:
-    """Raise `ConfigError` unless the attribute at `where` may hold this value. It may refer to `machine`."""
+    """Raise `ConfigError` if `value`, an undeclared attribute of a machine, has a mutable part.
+
+    `where` names the attribute in the error. A reference to `machine` itself is allowed.
+    """
     if (part := find_mutable(value, machine)) is None:
         return
     name, kind = where.rpartition(".")[2], type(part).__name__

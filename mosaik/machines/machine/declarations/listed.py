@@ -21,7 +21,7 @@ class Listed(NamedTuple):
 
 
 def read_listed(owner: str, events: object, rejections: object) -> Listed:
-    """Check the two keywords of the class named `owner`. Raise `ConfigError` if one is invalid."""
+    """Check the `events=` and `rejections=` keywords of the class named `owner`, or raise `ConfigError`."""
     listed = Listed(_items(owner, "events", events), _items(owner, "rejections", rejections))
     for each in listed.events:
         is_type = isinstance(each, type | TypeVar) or get_origin(each) is not None

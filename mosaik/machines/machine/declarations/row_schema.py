@@ -33,7 +33,10 @@ from mosaik.machines.schema.renames import (
 
 
 class StoredField(NamedTuple):
-    """A field or private attribute in this code, of a class that the schema in force stores."""
+    """A field or private attribute that this code declares on a class which the rows may store.
+
+    `is_in_force` tells whether the schema in force has the field too.
+    """
 
     cls: Any
     tag: str
@@ -54,7 +57,8 @@ class RowSchema(NamedTuple):
         code: What this code declares, including what it retires.
         tags: The tag of each class of this code.
         recorded_tags: For each class that this code has renamed, maps its new tag to its tag in the spec.
-        in_force: The whole description, with the calls and their classes. `stored` is its state.
+        in_force: The whole schema in force, with the calls and their classes. `stored` is the part
+            of it that describes the state.
     """
 
     version: int

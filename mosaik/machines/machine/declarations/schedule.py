@@ -55,7 +55,7 @@ _OVERHEAD: Final = 128
 MAX_TIMER_COMMAND: Final = 15 << 20
 #: About 300 years, in seconds.
 MAX_DELAY: Final = 1e10
-#: The delay after a timer's first failure, and the longest one.
+#: The delay after a timer's first failure, and the longest delay.
 _FIRST_RETRY_MS: Final = 1000
 _MAX_RETRY_MS: Final = 5 * 60 * 1000
 #: A shorter limit for an index build, so that it resumes soon after a command has removed a duplicate.
@@ -78,7 +78,7 @@ class FireTimer(
     tag_field=NAME_FIELD,
     forbid_unknown_fields=True,  # Otherwise the codec would search every command for unknown fields.
 ):
-    """The log entry that runs the command of the timer `key`, if that is the earliest and is due."""
+    """The log entry that runs the command of the timer `key`, if that timer is the earliest and is due."""
 
     key: str
 
@@ -92,7 +92,10 @@ class CancelTimer(
     tag_field=NAME_FIELD,
     forbid_unknown_fields=True,
 ):
-    """The log entry with which an operator removes the timer `key`. It returns whether there was one."""
+    """The log entry with which an operator removes the timer `key`.
+
+    Its result is True if the timer existed.
+    """
 
     key: str
 
@@ -106,7 +109,10 @@ class RetryTimer(
     tag_field=NAME_FIELD,
     forbid_unknown_fields=True,
 ):
-    """The log entry with which an operator makes a failed timer due. It returns whether there was one."""
+    """The log entry with which an operator retries the failed timer `key` now.
+
+    Its result is True if there was such a timer.
+    """
 
     key: str
 
@@ -131,7 +137,7 @@ class TimerFailures(NamedTuple):
 
 
 def retry_delay_ms(failures: int, first_ms: int) -> int:
-    """Return the delay after so many failures. It doubles, up to a limit."""
+    """Return the delay before the next attempt, which starts at `first_ms` and doubles up to a limit."""
     doublings = min(failures - 1, _MAX_RETRY_MS.bit_length())
     return max(first_ms, min(first_ms << doublings, _MAX_RETRY_MS))
 
@@ -182,7 +188,7 @@ def find_timer(rows: Rows, key: str) -> Timer | None:
 
 
 def failures_of(rows: Rows, timer: Timer) -> TimerFailures:
-    """Return the failures of a timer that is set."""
+    """Return the last error and the number of failed attempts of a timer that exists in `rows`."""
     failures = rows.collections.get(_FAILURES)
     row: Any = None if failures is None else failures.get(sort_key_of(timer))
     return TimerFailures(*row or ())
@@ -201,7 +207,7 @@ def failed_timers_in(rows: Rows) -> Iterator[Timer]:
 def retry_changes(
     rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int, sweep: Sweep | None = None
 ) -> list[Change]:
-    """Return the changes that set a timer again, because its command or its sweep has failed."""
+    """Return the row changes that reschedule a timer after its command or its sweep has failed."""
     delay_ms = retry_delay_ms(failures.attempts, _FIRST_RETRY_MS)
     if sweep is not None and sweep.kind is SweepKind.INDEX:
         delay_ms = min(delay_ms, _MAX_INDEX_RETRY_MS)
@@ -237,7 +243,7 @@ def measure_timers(rows: Rows) -> list[tuple[str, int, int]]:
 
 
 class TimerChanges:
-    """The timers that one command starts and cancels."""
+    """Collects the timers that one command starts and cancels, and turns them into row changes."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows: Final = rows
@@ -285,7 +291,7 @@ class TimerChanges:
             self.stage(key, None)
 
     def stage(self, key: str, timer: Timer | None, sweep: Sweep | None = None) -> None:
-        """Replace the timer with a key, and its sweep. None removes either."""
+        """Set the timer with this key, and the sweep that it drives. None removes the timer or the sweep."""
         self._bytes += _size(timer) - _size(self._timer(key))
         self._staged[key] = timer
         if sweep is None:
@@ -297,7 +303,7 @@ class TimerChanges:
         return self._staged[key] if key in self._staged else find_timer(self._rows, key)
 
     def sweep(self, key: str) -> Sweep | None:
-        """Return the sweep that a key has after these changes."""
+        """Return the sweep that the timer `key` drives once the staged changes apply, or None."""
         return self._sweeps.get(key) if key in self._staged else find_sweep(self._rows, key)
 
     def has_staged(self, key: str) -> bool:
@@ -308,7 +314,7 @@ class TimerChanges:
         return next(((timer, sweep) for timer, sweep in pairs if timer), None)
 
     def reversal(self, key: str) -> Callable[[], None]:
-        """Return a function that resets what is staged for a key to its present state."""
+        """Return a function that undoes any later staged change to the timer `key`."""
         was_staged, timer, sweep = key in self._staged, self._timer(key), self._sweeps.get(key)
 
         def reverse() -> None:

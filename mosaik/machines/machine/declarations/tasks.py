@@ -65,7 +65,7 @@ class TaskOptions(NamedTuple):
     process: bool
 
     def retry_ms(self, failures: int, error: BaseException, *, is_periodic: bool) -> int | None:
-        """Return the delay after so many failures, or None if the attempts are used up."""
+        """Return the milliseconds until a task's next attempt, or None if its attempts are used up."""
         if failures >= (self.attempts or (inf if is_periodic else _ATTEMPTS)):
             return None
         if isinstance(error, Retry):
@@ -151,11 +151,11 @@ class TaskRequest(Generic[P]):
         self._queue = queue
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
-        """From a command, enqueue a call. If the command raises, there is no task.
+        """From a command, enqueue a call of this task. If the command then raises, the task is not enqueued.
 
-        The arguments are those of the function without the run. They are encoded at once, and may take 1 MiB.
-        The command fails if pending and failed tasks would exceed 128 MiB, at about 400 bytes each besides
-        their arguments.
+        The arguments are the function's own, without the leading `TaskRun`. They are encoded at
+        once, and may take 1 MiB. The command fails if pending and failed tasks would exceed 128
+        MiB, at about 400 bytes each besides their arguments.
 
         Returns:
             The task's id; see `TaskRun`.
@@ -215,10 +215,12 @@ class Task(TaskRequest[P], Generic[P, R]):
 
         Args:
             after: The delay in seconds of log time, up to 1e10. Zero or less means none.
-            key: A name of up to 1,024 characters, for `cancel`. The new task replaces one of this function
-                with the same key, if that has not started, has failed, or fails later.
-            queue: A name of up to 1,024 characters. The tasks of a queue, whatever their functions, run one
-                at a time in the order of enqueueing. A delay or a retry holds up those behind it.
+            key: A name of up to 1,024 characters, for `cancel`. The new task replaces an earlier
+                task of this function with the same key, if the earlier task has not started, has
+                failed, or fails later.
+            queue: A name of up to 1,024 characters. The tasks of a queue, whatever their functions,
+                run one at a time in the order of enqueueing. A delay or a retry holds up the later
+                tasks in the queue.
 
         Raises:
             ConfigError: An option is invalid.
@@ -229,10 +231,11 @@ class Task(TaskRequest[P], Generic[P, R]):
         return TaskRequest(self._method, max(0, _milliseconds(delay)), key, queue)
 
     def cancel(self, key: str) -> None:
-        """From a command, cancel the tasks of this function with a key, including failed ones.
+        """From a command, cancel this function's tasks that have `key`, including failed tasks.
 
-        A running task is asked to stop, and is not retried. If it returns a command all the same, that is
-        applied. So a task also stays if it has returned, and only its command has failed.
+        A running task is asked to stop, and is not retried. If it returns a command all the same,
+        that command is applied. For the same reason, a task is not cancelled if its function has
+        returned and only the returned command has failed.
 
         Raises:
             ConfigError: No command is running, or its machine does not list the task.
@@ -277,7 +280,7 @@ def warn_of_unlisted_tasks(machine: type) -> None:
 
 
 def inherited_tasks(listed: dict[type, dict[str, TaskMethod]]) -> dict[str, TaskMethod]:
-    """Merge the tasks of classes in resolution order. Only a subclass may replace one of its base."""
+    """Merge the tasks that a class and its bases list. Only a subclass may replace a task of its base."""
     owners: dict[str, type] = {}
     for cls, methods in listed.items():
         for name, method in methods.items():
@@ -331,9 +334,10 @@ def task(
     statement: ``class Shop(Machine, name="shop", tasks=[charge])``. An ``async def`` runs on the group's
     event loop, and a plain function on a thread.
 
-    It runs at least once, and two runs can overlap. It may return a command, which is applied exactly once.
-    If it raises, it is retried. After its last attempt, or at once if it raises `Rejected`, it is kept as
-    failed until an operator retries or cancels it.
+    A task runs at least once, and two runs of it can overlap. The function may return a command,
+    which is applied exactly once. If the function raises, the task is retried. After its last
+    attempt, or at once if the function raises `Rejected`, the task is kept as failed until an
+    operator retries or cancels it.
 
     Args:
         function: The function, when the decorator is used without arguments.
@@ -351,13 +355,15 @@ def task(
         cron: A calendar schedule in place of ``every``, with the five fields and the rules of Debian's cron,
             such as ``"0 3 * * *"``. One run makes up for those that were missed.
         timezone: The IANA name of the zone for ``cron``. By default it is UTC.
-        on_failure: Gets the last error as "Class: text" and then the task's arguments, and returns a command.
-            The entry that fails the task applies that, and ends the task. If the command fails, the task is
-            kept as failed, and a retry repeats only ``on_failure``. It is not used for a task that has
+        on_failure: A function that gets the last error as "Class: text" and then the task's
+            arguments, and returns a command. The log entry that fails the task applies that
+            command, and ends the task. If the command fails, the task is kept as failed, and a
+            retry repeats only ``on_failure``. The function is not called for a task that has
             returned or was cancelled.
-        process: Whether the function runs in a child process, which imports the machine's module. Use it for
-            one that computes, or may hang or crash. A timeout or a cancellation kills the process.
-            ``concurrency`` limits the processes. It then defaults to one less than the cores, from 1 to 4.
+        process: Whether the function runs in a child process, which imports the machine's module.
+            Use it for a function that computes, or may hang or crash. A timeout or a cancellation
+            kills the process. ``concurrency`` limits the processes. It then defaults to one less
+            than the cores, from 1 to 4.
 
     Raises:
         ConfigError: An option or the function's signature is invalid.

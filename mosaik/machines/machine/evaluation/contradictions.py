@@ -15,7 +15,10 @@ from mosaik.state_machine.protocol.schema_change import SchemaChange, needs_mark
 
 
 def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[Any, SchemaChange]:
-    """Return a refusal for each class of calls that does not allow a pending default of its arguments."""
+    """Return the calls whose argument types forbid a default that the log recorded for a pending argument.
+
+    The result maps the class of each such call to the reason for refusing it.
+    """
     in_force = recorded_calls(spec).parts
     pending = {path: it for path, it in call_defaults_of(spec).items() if path not in in_force}
     calls = union_members(definition.commands_under(spec).union) if pending else ()
@@ -32,7 +35,10 @@ def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[An
 def contradicted_defaults(
     definition: Definition, spec: MachineSpec, flags: Container[str]
 ) -> list[SchemaChange]:
-    """Return a refusal for each pending default that this code forbids, and whose usage flag is set."""
+    """Return why this code is refused for each pending default that is in use, but that its types forbid.
+
+    `flags` are the usage flags that are set. They tell which defaults are in use.
+    """
     defaults = read_defaults(definition.state, definition.row_schema(spec))
     arguments = contradicted_arguments(definition, spec) if ARGUMENTS_FLAG in flags else {}
     return [*defaults.refusals(flags).values(), *arguments.values()]

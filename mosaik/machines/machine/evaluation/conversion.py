@@ -84,7 +84,7 @@ class Converter:
         return self.value(value, self._schema.attributes[name].type)
 
     def head(self, name: str, cell: Cell, access: Access) -> Cell:
-        """Convert the cell of an attribute that is stored as a single value."""
+        """Convert the encoded value of an attribute that is stored in one piece, not as a row per element."""
         return self._cell(name, cell, self._schema.attributes[name].type, access)
 
     def row_value(self, name: str, cell: Cell, access: Access) -> Cell:
@@ -102,7 +102,7 @@ class Converter:
         return converted if type(converted) is str else join_key((identity_of(cell), converted))
 
     def change(self, change: Change, kind: int, access: Access) -> Change:
-        """Convert the cells of a change to an attribute whose head has this kind."""
+        """Convert the key and value in one row change. `kind` tells how the changed attribute is stored."""
         operation, name, *rest = change
         if operation == DEFINE and kind == VALUE:
             return DEFINE, name, VALUE, self.head(name, rest[1], access)
@@ -165,7 +165,10 @@ class PendingConversion:
         elements.convert_value = partial(self.to_code.row_value, name, access=access)
 
     def as_stored(self, changes: list[Change], access: Access) -> Iterator[Change]:
-        """Yield each change in the stored types, or as it is if reading it back would give another value."""
+        """Yield a command's row changes, converted from this code's types back to the stored types.
+
+        A change stays as it is if converting it back and forth would give another value.
+        """
         heads = access.rows.heads
         kinds = {name: heads[name][0] for name in self.names & heads.keys()}
         for change in changes:

@@ -21,8 +21,9 @@ class Draft:
     """The leader's private copy of the rows, which includes the effects of uncommitted commands.
 
     `event_revision` is the revision of the newest event. The other fields serve a migration.
-    `follows_commands` is True if any command was applied before it. `row_check` has checked an earlier fork
-    of the rows against the new spec. `usage_flags` are the flags to set together with that spec.
+    `follows_commands` is True if any command was applied before the migration. `row_check` has
+    checked an earlier copy of the rows against the new machine spec. `usage_flags` are the flags to
+    set together with that spec.
     """
 
     rows: Rows

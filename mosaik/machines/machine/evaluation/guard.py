@@ -29,7 +29,10 @@ class SchemaGuard:
         self._removed: Final = Difference(schema.stored, schema.code, former)
 
     def reader(self, name: str, head: Head, access: Access) -> Callable[[Row | None], None] | None:
-        """Return a function that checks what is read from an attribute, or None if no check is needed."""
+        """Return a function that raises for a row of an attribute if this code's types do not allow the row.
+
+        Return None if no row of the attribute can need that check.
+        """
         if name not in self._attributes or not self._removed.concerns(name, access.rows):
             return None
         return partial(self._require_readable, name, head, access)
@@ -41,7 +44,7 @@ class SchemaGuard:
             raise access.failure
 
     def require_storable(self, changes: Iterable[Change], access: Access) -> None:
-        """Raise an error if the changes store what the schema in force or this code lacks."""
+        """Raise if a command's row changes store a value that the schema in force or this code lacks."""
         code = self._schema.code
         for name, head, row in self._written(changes, access):
             misfit, field = None, Field()
@@ -100,7 +103,7 @@ class SchemaGuard:
 def require_not_omitted(
     omitted: Mapping[Any, Mapping[str, Any]], cls: Any, field: RecordField, value: Any
 ) -> None:
-    """Raise `AdditionNotInForce` if saving a record would lose the value of one of its extra fields.
+    """Raise `AdditionNotInForce` if saving an object would lose the value of one of its extra fields.
 
     `value` was stored as an extra field or attribute, which this code now declares as `field`. Until that
     field is in force, a row omits it whenever it equals its default.

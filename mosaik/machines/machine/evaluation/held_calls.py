@@ -18,7 +18,10 @@ from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
-    """Return a timer whose command has one of these names, or None."""
+    """Return a timer whose command has one of these `names`, or None.
+
+    A backfill's final command counts too.
+    """
     timers = timers_and_sequels(rows) if names else ()
     return next((timer for timer in timers if name_in(timer.command) in names), None)
 
@@ -90,7 +93,10 @@ def _require_kept_commands(
 
 
 def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
-    """Yield ("timer" or "task", its key or id, its encoded call). Failed tasks count: they may be retried."""
+    """Yield each call that a timer or task stores, as ("timer" or "task", its key or id, the encoded call).
+
+    Failed tasks are included, because an operator may retry them.
+    """
     for timer in timers_and_sequels(rows):
         yield "timer", timer.key, timer.command
     tasks = TaskStore(rows)
@@ -119,5 +125,5 @@ class _Removals:
         self.may_refuse = bool(narrower or pinned)
 
     def check(self, call: bytes) -> None:
-        """Raise `Lacking` unless a call fits, with the defaults that it leaves out."""
+        """Raise `Lacking` if the new spec refuses an encoded call, or a default that the call leaves out."""
         self._retirement.apply(self._narrowing.apply(call))

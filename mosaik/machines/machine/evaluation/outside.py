@@ -26,7 +26,7 @@ class Outside:
     """Gives code outside commands read-only copies of the state. Create it on the event loop.
 
     Attributes:
-        running: The access of the command or hook that is in progress on any thread.
+        running: The `Access` object of the command or hook that is running on any thread, or None.
     """
 
     def __init__(self) -> None:
@@ -37,7 +37,11 @@ class Outside:
         return None if get_ident() == self._loop_thread else self.running
 
     def refusal(self, error: ConfigError) -> ConfigError:
-        """Return the error, and fail the running command or hook, which may have started this thread."""
+        """Return `error` for a refused write, and also fail any command or hook that runs on another thread.
+
+        That command may have handed its work to this thread, and must not succeed with the write
+        missing.
+        """
         if (access := self._run_at_risk()) is not None:
             access.failure = written_by_thread(f"was refused ({error})")
         return error

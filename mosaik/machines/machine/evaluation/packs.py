@@ -1,4 +1,4 @@
-"""Runs the calls of a `Pack` on the leader, with the outcome that they would have had one by one.
+"""Runs a `Pack`, the many commands of a bulk import in one log entry, as if they had run one by one.
 
 Theory of operation
 -------------------
@@ -51,7 +51,10 @@ _Admitted = tuple[Any, Context]
 
 
 class PackRun:
-    """One run of a pack, which advances `draft`. ``admit`` decodes a call, or raises if it must not run."""
+    """Runs the calls of one `Pack` and advances `draft`, the leader's uncommitted rows.
+
+    ``admit`` decodes a call, or raises if the call must not run.
+    """
 
     def __init__(
         self,
@@ -93,7 +96,11 @@ class PackRun:
             yield command, variables
 
     def _run_transaction(self, calls: Iterator[_Admitted], room: int) -> CommandEffects | None:
-        """Run calls in one transaction. Return the last one's unapplied effects, or None if the pack ends."""
+        """Run calls of the pack in one transaction, for as long as they can share it.
+
+        Return the last call's effects, which the caller must apply before it starts another
+        transaction. Return None if the pack ends.
+        """
         with self._runner.packing(self._draft, self._context, self._budget) as transaction:
             for command, variables in calls:
                 effects = variables.run(self._run_call, transaction, command, room)

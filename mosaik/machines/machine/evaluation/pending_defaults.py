@@ -31,17 +31,20 @@ ARGUMENTS_FLAG: Final = _PREFIX + "arguments"
 
 
 def attribute_flag(name: str) -> str:
-    """Return the row name of the usage flag for an attribute's pending default."""
+    """Return the name of the row which says that a command has relied on a new attribute's default."""
     return f"{_PREFIX}attribute {name}"
 
 
 def field_flag(name: str) -> str:
-    """Return the row name of the usage flag for the pending defaults of all fields with this name."""
+    """Return the name of the row which says that a command has relied on the default of a new field.
+
+    All pending fields with this name share the row, whatever their classes.
+    """
     return f"{_PREFIX}field {name}"
 
 
 def usage_flags_in(rows: Rows) -> frozenset[str]:
-    """Return the names of the usage flags that are set in the rows."""
+    """Return the usage flags in the rows. Each says that a command has relied on a pending default."""
     return frozenset(name for name in rows.heads if name.startswith(_PREFIX))
 
 
@@ -63,7 +66,7 @@ def usage_flags_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
 
 
 def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
-    """Return the defaults without the pending ones whose usage flag is not set."""
+    """Return `defaults` without those of pending attributes and fields on which no command has relied."""
     unused = {
         each.key
         for each in schema.fields()

@@ -119,7 +119,7 @@ class Preparation:
         self._defaults = _defaults_before(definition, old, rows, spec)
 
     def run(self) -> CommandEffects:
-        """Advance the draft, and return the effects."""
+        """Run the hooks and adapt the draft's rows to the new machine spec. Return the changes and events."""
         old, spec, rows = self._old.spec, self._spec, self._rows
         migrates = self._reached < spec.version
         is_other = structure_of(spec) != structure_of(old)
@@ -232,7 +232,7 @@ class Preparation:
     # -- rows and indexes ---------------------------------------------------------------------------
 
     def _fit_rows(self, transition: Transition) -> list[Sweep]:
-        """Finish the transition of the rows, and return the sweeps that must delete retired values."""
+        """Make the rows fit the new schema, and return the background sweeps that delete retired values."""
         definition, old, spec, rows = self._definition, self._old, self._spec, self._rows
         check = self._draft.row_check or row_check_before(definition, old, rows, spec)
         drops = definition.drops(spec.version)
@@ -244,9 +244,10 @@ class Preparation:
         self._add(planning.end_index_sweeps(self._rows, indexes))
 
     def _build_indexes(self, outdated: set[str]) -> None:
-        """Build the indexes. An `outdated` one that cannot hold some row is left to a sweep.
+        """Build the small indexes now, and start background sweeps for the large ones.
 
-        Its sweep names that row in the status, and waits for a command to repair it.
+        If a row makes the rebuild of an `outdated` index fail, leave that index to a sweep too. The
+        sweep names the row in the status, and waits for a command to repair it.
         """
         try:
             self._start_builds(())
@@ -268,7 +269,7 @@ class Preparation:
 def row_check_before(
     definition: Definition, old: InForce, rows: Rows, spec: MachineSpec
 ) -> RowCheck | None:
-    """Return the `RowCheck` that large attributes need before a new machine spec, or None."""
+    """Return the background check that large attributes must pass before `spec` comes into force, or None."""
     if not needs_row_check(definition, rows, old.spec, spec):
         return None
     return RowCheck(definition, _defaults_before(definition, old, rows, spec), old.spec, spec)

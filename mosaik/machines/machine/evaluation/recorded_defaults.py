@@ -44,7 +44,7 @@ def encode_value(classes: Classes, value: Any) -> bytes:
 
 
 def encode_attribute(workspace: Workspace, name: str) -> bytes:
-    """Encode an attribute's default. Return no bytes if it is large, or cannot be saved."""
+    """Encode an attribute's default for the log. Return empty bytes if it is large or cannot be saved."""
     with suppress(*UNSAVABLE):
         if changes := _open(workspace, Rows()).small_default(name):
             return encode_effects(CommandEffects(CommandStatus.SUCCEEDED, None, changes))
@@ -92,12 +92,15 @@ class _DefaultsReader:
         return self._defaults
 
     def _default_of(self, cls: Any, field: RecordField) -> Any:
-        """Decode a field's default on demand, since another default may be a record that lacks the field."""
+        """Return a field's recorded default, and decode it first if necessary.
+
+        Decoding is on demand because another default may be an object that omits this field.
+        """
         self._read_field((cls, field.name))
         return self._defaults.of_field(cls, field)
 
     def _is_gone(self, retired: int) -> bool:
-        """Return True if this retirement has taken effect, so that no coming migration reads the values."""
+        """Return True if what was retired in version `retired` is gone, so no migration will read it."""
         return retired == UNVERSIONED or retired <= self._schema.version
 
     def _read_field(self, key: tuple[Any, str]) -> None:

@@ -50,7 +50,9 @@ def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: M
 
 
 class RowCheck:
-    """Checks that the large attributes fit the spec `new`. `defaults` are those of the spec `old`.
+    """Checks in the background that the rows of large attributes fit the machine spec `new`.
+
+    `old` is the spec in force, and `defaults` are the default values under it.
 
     Attributes:
         total: The number of rows that `start` has to visit. `done` counts those visited so far.
@@ -73,7 +75,10 @@ class RowCheck:
         self.done = self.total = 0
 
     def start(self, rows: Rows) -> Iterator[None]:
-        """Return an iterator that checks one row of a fork in each step. Exhaust it before `finish`."""
+        """Return an iterator that checks one row per step, on a private copy of `rows`.
+
+        Exhaust the iterator before calling `finish`.
+        """
         rows = rows.fork()
         stale = self._stale_headers(rows)
         names = [name for name in self._large(rows) if self._is_concerned(name, rows, stale)]
@@ -103,7 +108,10 @@ class RowCheck:
                 yield index
 
     def _find_duplicate(self, rows: Rows, index: DeclaredIndex) -> Iterator[None]:
-        """Scan the source of a new unique index, and raise at a duplicate, so that the old index stays."""
+        """Scan the rows of a new unique index, one per step, and raise at a duplicate.
+
+        The upgrade then fails, and the old index stays in place.
+        """
         name, access, holders = index.definition.source, self._access(rows), dict[bytes, Any]()
         source = Elements(access, name, None, rows.collections[name], name)
         # The row check or the index build reports such a row.
@@ -135,9 +143,13 @@ class RowCheck:
         self._checked = rows
 
     def finish(self, rows: Rows, check: Callable[[], None]) -> tuple[set[str], list[str]]:
-        """Return the large attributes that need no rewrite, and those of them with retired values.
+        """Check the rows that have changed since `start`, and return two collections of attribute names.
 
-        Raise `RowDoesNotFit` if a row of one does not fit. `check` may raise to end the search.
+        The first has the large attributes that need no rewrite. The second has those among them
+        that may store retired fields, which a sweep must delete.
+
+        Raise `RowDoesNotFit` if the new schema does not allow a row. `check` may raise to end the
+        search.
         """
         if self._error is not None:
             raise self._error

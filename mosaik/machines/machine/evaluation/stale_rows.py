@@ -37,7 +37,10 @@ def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
 
 
 class StaleHeaders:
-    """Finds the headers of *stale* rows, which store a retired field or omit a field without a default.
+    """Finds the class headers of *stale* rows, which must be rewritten for the next schema.
+
+    A row is stale if it stores a retired field, or omits a field for which the next schema records
+    no default.
 
     `is_exact` promises that no row has a field which the schema `old` lacks.
 
@@ -84,7 +87,10 @@ class StaleHeaders:
 
     @property
     def may_be_urgent(self) -> bool:
-        """True if a row's value can make the row urgent; see `is_urgent`. Its key always can."""
+        """True if some row's value may need a rewrite before the next schema; see `is_urgent`.
+
+        A key always may.
+        """
         return bool(self._urgent or self._with_extra)
 
     def is_urgent(self, key: Cell, cell: Cell) -> bool:

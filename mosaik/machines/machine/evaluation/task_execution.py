@@ -39,16 +39,19 @@ _Ending = tuple[object, BaseException | None]
 
 
 class Execution:
-    """Calls a task's function for a run whose start has been applied. Use it on the event loop.
+    """One run of a task's function, whose start the log has committed. Use it on the event loop.
 
     Attributes:
-        stopped: Done when the function has returned or raised. Its result is the outcome to propose.
+        stopped: A future that is done when the function has returned or raised. Its result is the
+            command with which the leader reports the outcome.
         error: The exception of a run that has failed.
-        differing_file: The file of another release that the function's process needed, if any.
+        differing_file: The path of a code file that the task's child process needed, but that has
+            changed on disk. Otherwise "".
         before_call: Awaited directly before the function is called.
         is_on_thread: True while a thread runs the function.
-        cpu_seconds: Afterwards, how long that thread has computed.
-        thread_ended_at: The `time.monotonic` at which it was done.
+        cpu_seconds: The CPU seconds that the function's thread has used, once the function has
+            ended.
+        thread_ended_at: The `time.monotonic` at which the function ended on its thread.
     """
 
     def __init__(self, runner: Runner, task: TaskState, group: Any, pool: ProcessPool) -> None:

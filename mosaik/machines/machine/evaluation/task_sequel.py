@@ -15,9 +15,10 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 
 
 class TaskEntry:
-    """Applies a `TaskCommand` to a draft, and supplies the application's command that follows it.
+    """Applies one `TaskCommand` to the leader's rows, and supplies the application's command that follows.
 
-    That *sequel* is the command that the task returned, or the one from its `on_failure`.
+    That command, the *sequel*, is the one that the task returned, or the one from the task's
+    `on_failure`.
 
     Attributes:
         count: The result of the `TaskCommand`.

@@ -52,7 +52,10 @@ from mosaik.state_machine.values.table import Table
 
 
 class Transition:
-    """Rewrites `rows` from the schema `old` to a new one. `add` applies each change, and logs it."""
+    """Rewrites `rows` from the schema `old` to a new schema.
+
+    `add` is called with each list of row changes, and must apply and log them.
+    """
 
     def __init__(
         self,
@@ -72,7 +75,10 @@ class Transition:
         self._workspace = Workspace(state, old, defaults)
 
     def finish(self, new: RowSchema, drops: int, row_check: RowCheck | None) -> list[str]:
-        """Make the remaining changes, and return the attributes whose retired fields a sweep must delete."""
+        """Finish making the rows fit the schema `new`, or raise `RowDoesNotFit`.
+
+        Return the large attributes whose retired fields a background sweep must still delete.
+        """
         old, former = self._old, new.history.former_tags
         self._workspace = Workspace(self._state, new, self._defaults, drops)
         for name in replaced_defaults(old, self._defaults) & new.stored.attributes.keys():

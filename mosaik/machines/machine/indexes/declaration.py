@@ -28,13 +28,15 @@ _FORM: Final = 'NAME: Annotated[Table[KEY, VALUE], IndexOf("SOURCE", "FIELD")]'
 
 
 class IndexOf:
-    """Marks a `Table` of a `Machine` as an index, which mosaik keeps from the records of another attribute.
+    """Marks a `Table` of a `Machine` as an index, which mosaik maintains from another attribute's records.
 
     It is written as `by_customer: Annotated[Table[tuple[str, int], int], IndexOf("orders", "customer")]`.
 
-    A value of the index is the key of a record. A key of the index is the record's fields and, unless the
-    index is unique, the record's key. It is a tuple if that makes several items. A record with None in one
-    of the fields is left out. Commands and queries read the index as any `Table`, but cannot write to it.
+    A *record* is a value of the source attribute, such as a dataclass instance. The index has one
+    entry per record, whose value is the record's key in the source. The entry's key consists of the
+    record's indexed fields and, unless the index is unique, the record's key. The entry's key is a
+    tuple if it has several items. A record with None in one of the fields is left out. Commands and
+    queries read the index as any `Table`, but cannot write to it.
 
     Args:
         source: The name of an attribute that is a `dict` or `Table` of records.
@@ -42,8 +44,8 @@ class IndexOf:
         unique: Whether to reject a command with `DuplicateKey` if it leaves two records with equal fields.
 
     Raises:
-        ConfigError: An argument is not a name. Defining the machine raises it if the source or a field
-            does not exist, or if the types of the table do not match them.
+        ConfigError: An argument is not a name. Defining the machine also raises this error if the
+            source or a field does not exist, or if the types of the table do not match them.
     """
 
     def __init__(self, source: str, *fields: str, unique: bool = False) -> None:
@@ -187,7 +189,10 @@ def _key_type(types: list[Any], *, takes_values: bool) -> KeyType | None:
 
 
 def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:
-    """Return the source's key type as text, and the classes of its records."""
+    """Return the key type of an index's `source` attribute as text, and the classes of the source's values.
+
+    Raise `ConfigError` if the index `own` cannot be built over that attribute.
+    """
     of = bare_type(unaliased(source.of))
     cls, arguments = class_in(of), get_args(of)
     is_mapping = isinstance(cls, type) and issubclass(cls, Mapping) and len(arguments) == 2

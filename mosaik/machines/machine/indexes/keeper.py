@@ -37,7 +37,7 @@ _BUILT: Final = "@index "
 
 
 class IndexScope(NamedTuple):
-    """The declared indexes, and the version in force.
+    """Tells a transaction which indexes exist, which machine version is in force, and what it may build.
 
     `may_build` names the unbuilt indexes that a transaction builds when the application reads them.
     `must_build` names those among them that it builds even if they are not read.
@@ -50,7 +50,11 @@ class IndexScope(NamedTuple):
 
 
 class IndexKeeper:
-    """The indexes of one transaction. `get` loads an attribute, and `loaded` has those in use."""
+    """Keeps the indexes of a machine up to date during one transaction.
+
+    `get` loads an attribute, and `loaded` has the attributes that the transaction has loaded so
+    far.
+    """
 
     __slots__ = ("_access", "_flags", "_get", "_is_final", "_loaded", "_scope", "_trackers")
 
@@ -117,7 +121,10 @@ class IndexKeeper:
                 self._update_unfinished(index)
 
     def resume(self) -> bool:
-        """Reset for the next command of a pack, or return False if an index may be under construction."""
+        """Prepare for the next command of a `Pack`.
+
+        Return False instead if an index may be under construction.
+        """
         if self._flags or SWEEPS in self._access.rows.heads:
             return False
         self._is_final = False
@@ -175,7 +182,7 @@ def set_built_flag(index: DeclaredIndex) -> Change:
 
 
 def is_complete(index: DeclaredIndex, rows: Rows) -> bool:
-    """Return True if an index is built, and with this definition."""
+    """Return True if an index is completely built, and was built with its current definition."""
     return rows.heads.get(_BUILT + index.name) == (VALUE, index.text)
 
 

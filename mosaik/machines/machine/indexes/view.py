@@ -43,7 +43,7 @@ class IndexView(TableView):
         return super().range(**conditions)
 
     def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
-        """Check only for a mix of naive and aware times, since index keys always have the declared type."""
+        """Return only keys that mix naive and aware times, since index keys have their declared type."""
         return super()._incomparable(before, kind) if kind in TIMES else []
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:

@@ -13,7 +13,8 @@ leader then enqueues the task again, without using up an attempt. `waiting` keep
 until the file matches again, or a deploy replaces the node. `group_calls` treats the child's calls like those
 of a client.
 
-`pool` decides which child runs a call, `handle` is the node's side of one child, and `child` is the other.
+`pool` decides which child runs a call, `handle` is the node's side of one child, and `child` is the
+program that the child runs.
 
 The pool of `concurrent.futures` breaks as a whole if one process is killed. Pebble's and AnyIO's can end one
 call, but have no channel from a running function to its caller, which ``run.group`` needs.

@@ -74,7 +74,7 @@ class _Node:
             self._module_count = count
 
     def refuse_import(self, path: str) -> NoReturn:
-        """Report a file of another release to the node, and block until the node kills this process.
+        """Tell the node that a file differs from its code, and block until the node kills this process.
 
         An exception would not do, because the application could catch it.
         """
@@ -86,7 +86,11 @@ class _Node:
 
 
 class _Group:
-    """The ``run.group`` of one run. Its methods block, except on the event loop of an ``async def``."""
+    """The ``run.group`` that a task gets in a child process. It forwards each call to the node.
+
+    Its methods block, except on the event loop of an ``async def`` task, where they return an
+    awaitable.
+    """
 
     def __init__(self, node: _Node, calls: GroupCalls, node_name: str) -> None:
         self.node_name: Final = node_name

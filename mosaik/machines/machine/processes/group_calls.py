@@ -79,7 +79,11 @@ class GroupCalls:
     async def answer(
         self, call: GroupCall, group: Any, new_spec: Callable[[], MachineSpec | None]
     ) -> GroupReply:
-        """Run a child's query or command on the group. ``new_spec`` gives a changed machine spec, if any."""
+        """Run a query or command that a task's child process has sent, and return the reply for the child.
+
+        ``new_spec`` returns the machine spec in force if the child has not received it yet, and
+        else None.
+        """
         try:
             outcome, index = await self._call(call, group)
         except ResultUnavailable as error:

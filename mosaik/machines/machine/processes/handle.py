@@ -56,7 +56,11 @@ class ChildProcess:
         return is_alive and self._baseline_ns == self._files.baseline.time_ns
 
     async def start(self, definition: Definition) -> Any:
-        """Start the process, and return `Returned`, `Raised` or `OtherRelease`."""
+        """Start the child process and let it import the machine.
+
+        Return `Returned` on success, `Raised` if the import failed, or `OtherRelease` if a code
+        file differs from the node's code.
+        """
         return await self._loop.run_in_executor(self._thread, self._start, definition)
 
     async def exchange(self, message: object) -> Any:

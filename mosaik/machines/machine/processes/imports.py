@@ -19,7 +19,10 @@ from mosaik._util.code_files import Release, digest_of, stamp_of
 
 
 class ImportGuard:
-    """Calls ``refuse`` with the path of a file that differs from the release, before any of it runs."""
+    """Keeps a task's child process from running code that differs from the node's code, its ``release``.
+
+    It calls ``refuse`` with the path of such a file before any of the file runs.
+    """
 
     def __init__(self, release: Release, refuse: Callable[[str], NoReturn]) -> None:
         self._release: Final = release
@@ -68,7 +71,10 @@ class ImportGuard:
         return source
 
     def find_spec(self, name: str, _path: object = None, _target: object = None, /) -> None:
-        """As the last finder, refuse a module that is missing because another release has removed it."""
+        """Refuse the import of a module whose file the node's code has, but that was since removed from disk.
+
+        Python calls this last, when no other finder has found the module.
+        """
         stem = os.sep + name.replace(".", os.sep)
         endings = f"{stem}.py", f"{stem}{os.sep}__init__.py"
         for path in self._release.files:

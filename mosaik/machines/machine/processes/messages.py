@@ -30,11 +30,14 @@ _LENGTH_SIZE: Final = 4
 
 
 class Prepare(NamedTuple):
-    """The first message. The reply is `Raised`, or `Returned` with the machine's description.
+    """The node's first message to a child process, which tells the child how to import the machine.
+
+    The reply is `Raised`, or `Returned` with the machine's schema.
 
     Attributes:
         script: The path and the package of the main module, if that defines the machine.
-        setup_calls: The encoded list of that name. Decoding it may import the application.
+        setup_calls: The pickled list of functions that the child calls before it imports the
+            machine. Decoding it may import the application.
         origin: The encoded `Definition.origin`. Decoding it imports the application.
     """
 

@@ -24,7 +24,8 @@ _IDLE_TIMEOUT: Final = 300.0
 class ProcessPool:
     """The child processes that all groups of one machine class share on one event loop.
 
-    Each function takes at most its ``concurrency`` of them, however many groups the node leads.
+    Each task function uses at most its ``concurrency`` of these processes, however many groups the
+    node leads.
     """
 
     def __init__(self, definition: Definition) -> None:
@@ -55,7 +56,11 @@ class ProcessPool:
         make_call: Callable[[], Awaitable[Call]],
         answer: Callable[[GroupCall | PurgeRequest], Awaitable[object]],
     ) -> Returned | Raised | OtherRelease:
-        """Run a function. ``make_call`` is awaited once a child is ready. Cancelling kills that child."""
+        """Run the task `name` in a child process, and return the child's final reply.
+
+        ``make_call`` is awaited once a child is ready. ``answer`` serves the task's calls of
+        ``run.group``. Cancelling this coroutine kills the child.
+        """
         assert self._definition.code_files is not None
         async with self._slots[name]:
             idle = self._take_idle()

@@ -12,10 +12,12 @@ _INTERVAL: Final = 1.0
 
 
 class WaitingFunctions:
-    """Watches the changed file of each held-back task, and calls ``on_resumed`` when it is restored.
+    """The task functions that must not start, because a code file that they need has changed on disk.
+
+    It watches those files, and calls ``on_resumed`` when one of them is restored.
 
     Attributes:
-        paths: By the name of a function, the file that differs.
+        paths: The path of the changed file, by the name of the task function.
     """
 
     def __init__(self, files: CodeFiles | None, on_resumed: Callable[[], None]) -> None:

@@ -32,7 +32,10 @@ _MAX_FUNCTIONS: Final = 256
 
 
 class AppliedTasks:
-    """Lists the applied tasks, and builds an operator's commands for them. It implements `TaskAccess`."""
+    """Lists the tasks in a member's applied state, and builds the commands that retry or cancel them.
+
+    It serves an operator's requests, and implements `TaskAccess`.
+    """
 
     def __init__(self, runner: Runner, now_ms: int, *, is_safe_mode: bool) -> None:
         self._rows = runner.rows
@@ -47,7 +50,10 @@ class AppliedTasks:
         return await run_in_thread(lambda: [*map(self._report, found)])
 
     def matching(self, store: TaskStore, wanted: TaskFilter) -> Iterator[TaskState]:
-        """Yield the tasks that a filter selects. It may read all, so use a fork and another thread."""
+        """Yield the tasks that the filter `wanted` selects.
+
+        This may read every task, so call it on a copy of the rows and outside the event loop.
+        """
         start = 0 if wanted.after is None else wanted.after + 1
         tasks = store.failed() if wanted.state == "failed" and not start else store.all(start)
         if wanted.id is not None:

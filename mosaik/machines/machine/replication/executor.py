@@ -27,7 +27,10 @@ _RESULT_BYTES: Final = 128 * 1024
 
 
 class EffectsExecutor(ReplicaExecutor):
-    """Applies effects, and checks that the session table admits exactly the commands that the leader ran."""
+    """Applies the logged effects of a `Machine`'s commands to a member's state.
+
+    It also checks that this member's session table admits exactly the commands that the leader ran.
+    """
 
     def __init__(
         self,

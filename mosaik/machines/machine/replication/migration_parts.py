@@ -19,7 +19,10 @@ def encode_part(part: bytes, *, is_first: bool) -> bytes:
 
 
 class StagedParts:
-    """The parts that this replica has applied, and that no query, watch or snapshot may see yet."""
+    """Collects the ``MIGRATION`` entries that this replica has applied, until their ``VERSION`` entry comes.
+
+    Until then, no query, watch or snapshot may see their changes.
+    """
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner

@@ -32,7 +32,7 @@ from mosaik.state_machine.values.stream import unpack
 
 @lru_cache(maxsize=16)
 def held_commands(definition: Definition, spec: MachineSpec) -> Reliance:
-    """Return the commands that rely on defaults which cannot be recorded, whichever code gets them."""
+    """Return the commands that must wait, because they rely on a new default that the log cannot record."""
     if not spec.is_of_machine or spec.version > definition.version:
         return Reliance()
     commands = _relying_commands(definition, spec)
@@ -44,10 +44,11 @@ def held_commands(definition: Definition, spec: MachineSpec) -> Reliance:
 def reliance(
     definition: Definition, receiver: MachineSpec, spec: MachineSpec, flags: frozenset[str] | None
 ) -> Reliance:
-    """Return the commands that rely on pending defaults, and those defaults.
+    """Return the commands that rely on defaults which the schema in force lacks, and those defaults.
 
-    ``receiver`` describes the code that gets the commands, and ``spec`` is the one in force.
-    A client does not know the usage ``flags``, and so adopts every default that the spec has.
+    ``receiver`` describes the code that gets the commands, and ``spec`` is the machine spec in
+    force. ``flags`` are the usage flags that are set. A client does not know them and passes None,
+    so it adopts every default that the spec has.
     """
     if (held := held_commands(definition, spec)).obstacle:
         return held
@@ -114,9 +115,10 @@ def flags_of(defaults: EncodedDefaults) -> frozenset[str]:
 def find_unrecorded(
     relied: ReliedDefaults, spec: MachineSpec, flags: Container[str]
 ) -> bool | None:
-    """Return True if the log still lacks one of the defaults or its usage flag, and False if it has all.
+    """Return True if the log still lacks one of the `relied` defaults or its usage flag, and False otherwise.
 
-    Return None if they can never be recorded: another value is in use, or the schema has changed.
+    Return None if those defaults can never be recorded, because another value is in use or the
+    schema has changed.
     """
     kept = {key: it for key, it in _by_flag(contents_of(spec).defaults) if key[0] in flags}
     wanted = dict(_by_flag(relied.defaults))

@@ -100,7 +100,10 @@ def successor(
 
 
 def amended(definition: Definition, spec: MachineSpec, flags: Container[str]) -> MachineSpec:
-    """Return a machine spec with the same schema, plus the defaults of the parts that this code adds."""
+    """Return `spec` with the defaults of the attributes, fields and arguments that this code adds.
+
+    The schema of the spec stays the same.
+    """
     schema = _without_unused(definition, spec, flags)
     defaults = read_defaults(definition.state, schema)
     names = schema.code.without_retired().attributes.keys() - schema.stored.attributes.keys()
@@ -119,7 +122,10 @@ def amended(definition: Definition, spec: MachineSpec, flags: Container[str]) ->
 
 
 def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
-    """Drop the largest new attribute defaults until a spec fits its size limit. Rows then store those."""
+    """Drop the largest new attribute defaults from a machine spec until it fits its size limit.
+
+    The rows then store those defaults instead. The defaults in `recorded` are never dropped.
+    """
     defaults = contents_of(spec).defaults
     kept = dict(defaults.attributes)
     spare = sorted((len(each), name) for name, each in kept.items() if name not in recorded)
@@ -142,7 +148,7 @@ def _without_unused(definition: Definition, spec: MachineSpec, flags: Container[
 
 
 def _of_other_releases(old: RowSchema, new: RowSchema) -> EncodedDefaults:
-    """Return the defaults that stay pending, because they are of a later version or of other code."""
+    """Return the recorded defaults that belong to neither schema, but to a later version or other release."""
     defaults = old.defaults
     parts = {("", name) for name in defaults.attributes}
     fields = {(tag, name) for tag, each in defaults.fields.items() for name in each}
@@ -208,7 +214,7 @@ def with_fields(
 
 
 def _within_limit(values: Mapping[K, bytes], recorded: Collection[K]) -> dict[K, bytes]:
-    """Return the values that are `recorded` already, and as many of the smallest others as fit."""
+    """Return the defaults that are `recorded` already, and as many of the smallest new ones as fit."""
     chosen: dict[K, bytes] = {}
     room = MAX_NEW_BYTES
     for key in sorted(values, key=lambda key: (len(values[key]), key)):

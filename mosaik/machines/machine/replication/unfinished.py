@@ -26,9 +26,9 @@ from mosaik.primitives.call_names import name_in
 
 
 def erasing_commands(rows: Rows) -> list[object]:
-    """Return the commands that erase deleted keys from sweeps and traces, and earlier errors from tasks.
+    """For a purge, return the commands that erase deleted keys from sweeps and traces, and old task errors.
 
-    It reads all tasks, so call it on a fork and in another thread.
+    This reads all tasks, so call it on a copy of the rows and outside the event loop.
     """
     commands: list[object] = [DropStaleKeys(sweep=key) for key, _ in sweeps_in(rows)]
     traces = rows.collections[TIMER_TRACES].scan() if TIMER_TRACES in rows.collections else ()
@@ -40,7 +40,7 @@ def erasing_commands(rows: Rows) -> list[object]:
 
 
 def describe_failures(rows: Rows) -> Iterator[str]:
-    """Yield a text with a remedy for each function or command with failed or cancelled work."""
+    """Yield advice for each kind of failed or cancelled task or timer that blocks a purge."""
     store = TaskStore(rows)
     blocking = [task for task in store.all() if _blocks_purge(store, task)]
     for name, count in sorted(Counter(task.name for task in blocking if task.has_failed).items()):
@@ -67,7 +67,7 @@ def describe_failures(rows: Rows) -> Iterator[str]:
 
 
 def _blocks_purge(store: TaskStore, task: TaskState) -> bool:
-    """Return True if a task fails a purge, because it has failed or its last command is not yet applied.
+    """Return True if a task makes a purge fail, because it has failed or its last command is not yet applied.
 
     A task without arguments, key or queue that failed with `PurgeIncomplete` is exempt. It contains no data,
     and would otherwise fail all later purges.

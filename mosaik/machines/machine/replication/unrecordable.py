@@ -24,7 +24,7 @@ from mosaik.primitives.machine_spec import MachineSpec
 
 
 def describe_unrecordable(definition: Definition, spec: MachineSpec) -> str:
-    """Say why a command cannot rely on this code's new defaults, with the remedy, or return ""."""
+    """Return why the log cannot record one of this code's new defaults, with the remedy, or "" if it can."""
     if name := next(_of_another_type(definition, spec), ""):
         return (
             f"it relies on new defaults, and another release has recorded a default of another type "

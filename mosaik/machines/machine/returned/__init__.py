@@ -2,9 +2,10 @@
 
 Theory of operation
 -------------------
-These values outlive the code that wrote them. Clients and members with other code read them, the session
-table caches results, and a watch replays events. They are written as state is, so each names its class and
-its fields. Two rules keep an edit from changing one:
+These values outlive the code that wrote them. Clients and members with other code read them, the
+session table caches results, and a watch replays events. They are encoded in the same way as state,
+so each value names its class and its fields. Two rules keep an edit of the code from changing such
+a value:
 
 * A writer encodes only the classes that the schema lists for that use, such as events. So the comparison of
   schemas sees every edit of those classes.

@@ -25,8 +25,9 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class ReturnedCodec(ResultCodec):
     """Decodes any result, event or rejection, but encodes only the classes allowed for one use.
 
-    A listed rejection is written as a record is: with the stored names of its attributes, and with the
-    `fields` of its class. A reader that cannot fill a gap gets the nearest base class that it can read.
+    A rejection that the machine lists is encoded like a dataclass: with the stored names of its
+    attributes, and with the `fields` of its class. A reader that cannot fill in a missing attribute
+    gets the nearest base class that it can read.
 
     If the schema does not describe a rejection, `as_plain` is called with the reason. If it returns True, the
     rejection is written as a plain `Rejected`.
@@ -167,7 +168,7 @@ def _notes(attributes: dict[str, Any]) -> dict[str, Any]:
 
 
 def _own_fields(cls: type) -> Sequence[RecordField]:
-    """Return the attributes that a class inherits from mosaik's own, which no application can edit."""
+    """Return the attributes that a rejection inherits from mosaik's classes, which no application edits."""
     own = (base for base in cls.__mro__ if base.__module__.startswith("mosaik."))
     return [each for base in own for each in rejection_fields(base)]
 

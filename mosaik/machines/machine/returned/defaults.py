@@ -16,9 +16,10 @@ from mosaik.state_machine.values.copying import copy_value
 def pending_result_defaults(
     definition: Definition, spec: MachineSpec
 ) -> dict[tuple[str, str], bytes]:
-    """Return the defaults that this code fills into results that lack a new field, by tag and stored name.
+    """Return the encoded defaults that this code fills into results which lack a new field.
 
-    The tags are those of the spec. Stored classes are left out, because their rows need the same defaults.
+    The keys are the class's tag in `spec` and the field's stored name. Classes that the rows store
+    are left out, because their defaults are recorded for the rows anyway.
     """
     gaps = Gaps(definition, spec)
     schema = gaps.schema
@@ -37,10 +38,11 @@ def pending_result_defaults(
 def returned_defaults(
     definition: Definition, previous: MachineSpec, structure: MachineSpec
 ) -> dict[tuple[str, str], bytes]:
-    """Return the defaults of returned fields for the next machine spec, by tag and stored name.
+    """Return the defaults that the next machine spec records for the fields of results and events.
 
-    A field gets one when it comes into force in a class that was in force already, and then keeps it. The
-    classes that were and remain stored are left out, because their rows need the same defaults.
+    The keys are the class's tag and the field's stored name. A field gets a recorded default when
+    it is added to a class that was in force already, and then keeps it. Classes that the rows store
+    under both specs are left out, because their defaults are recorded for the rows anyway.
     """
     old, new = Gaps(definition, previous), Gaps(definition, structure)
     in_force = new.schema.in_force

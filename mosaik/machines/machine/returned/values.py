@@ -28,7 +28,9 @@ from mosaik.state_machine.values.unknown import Unknown, replace_unknown_literal
 
 
 class Returned:
-    """The codecs for results and events. They are built lazily, since a replay may pass many schemas.
+    """The codecs for a machine's results, events and rejections under one machine spec.
+
+    They are built on first use, because replaying a log may pass through many specs.
 
     See `ReturnedCodec` for `as_plain`.
     """
@@ -78,7 +80,7 @@ class Returned:
 
     @cached_property
     def unreadable(self) -> dict[type, str]:
-        """Maps each command whose result this code could not read to the reason."""
+        """For each command whose result this code cannot read under the schema in force, the reason why."""
         problems = self._problems_of_calls(self._unreadable_classes)
         if problems:  # An import then sends its rows one by one, and each is judged by its class.
             problems[Pack] = min(problems.values())
@@ -91,12 +93,16 @@ class Returned:
 
     @cached_property
     def awaiting_retirement(self) -> dict[type, str]:
-        """Maps each command whose result would lack a field that is still in force to that field's name."""
+        """For each command whose result has a field retired in this code but not the log, that field's name.
+
+        Such a command must wait until the retirement is in force, because other members would miss
+        the field.
+        """
         return self._problems_of_calls(self._retiring)
 
     @cached_property
     def _retiring(self) -> dict[str, str]:
-        """Maps a class's tag to a field that this code has retired, and that is still in force."""
+        """For each class tag, a field that this code has retired, but that the schema in force still has."""
         gaps = self._gaps
         return {
             tag: f"{cls.__name__}.{field.name}"
@@ -141,7 +147,10 @@ class Returned:
         return f"{cls.__name__} is not listed as an event; write `{line}`"
 
     def encode_event(self, key: str, value: object, check: Callable[[], None]) -> tuple[str, bytes]:
-        """Return an event's key and encoded value. Raise `CodecError`, or what ``check`` raises."""
+        """Return an event's key and encoded value, or raise `CodecError`.
+
+        ``check`` enforces the time limit.
+        """
         try:
             key = str.encode(key).decode()
         except (TypeError, ValueError) as error:
@@ -156,7 +165,10 @@ class Returned:
         return key, encoded
 
     def require_retirements(self, events: Iterable[tuple[str, bytes]]) -> None:
-        """Raise `AdditionNotInForce` if an event lacks a field that other code, or a rollback, would need."""
+        """Raise `AdditionNotInForce` if an event omits a field that this code has retired, but not the log.
+
+        Other members' code, or the previous release after a rollback, would need that field.
+        """
         for key, encoded in events if self._retiring else ():
             if not self._without_retiring.encode(self.codec.read(encoded)):
                 fields = ", ".join(self._retiring.values())

@@ -55,7 +55,7 @@ def identity_of(key: Cell) -> Any:
 
 
 class Leaf(Protocol):
-    """A block of consecutive rows. Only the collection whose token is `owner` may change it in place."""
+    """A block of consecutive rows. Only the collection whose token equals `owner` may change it in place."""
 
     owner: object
 
@@ -123,7 +123,7 @@ class Collection:
         self._own_shards = {}
 
     def fork_keys(self) -> "Collection":
-        """Return a fork in which each value is None, and which is not indexed."""
+        """Return a copy-on-write copy of the rows' keys, with None for every value and no lookup by key."""
         fork = Collection(is_indexed=False)
         fork.count = self.count
         fork.length = sum(sum(map(length_hint, leaf.keys)) for leaf in self._leaves)
@@ -136,7 +136,7 @@ class Collection:
         return fork
 
     def find(self, identity: Cell) -> Any:
-        """Return the sort key of the key with this identity, or None."""
+        """Return the sort key of the row whose key has this `identity`, or None; see `identity_of`."""
         return self._shards.get(hash(identity) % _SHARDS, _NO_SHARD).get(identity)
 
     def get(self, sort_key: Any) -> Row | None:
@@ -147,7 +147,10 @@ class Collection:
         return leaf.keys[at], leaf.values[at]
 
     def end(self, side: int) -> Any:
-        """Return the first sort key for side 0, and the last for side -1. There must be a row."""
+        """Return the first row's sort key if `side` is 0, or the last row's if it is -1.
+
+        There must be a row.
+        """
         return self._leaves[side].sort_keys[side]
 
     def first_sort_key(self, low: Any, high: Any) -> Any:
@@ -189,7 +192,7 @@ class Collection:
             yield from zip(*columns, strict=True)
 
     def changed_since(self, fork: "Collection") -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield the rows that were added or changed since an earlier fork, and possibly some others."""
+        """Yield the rows added or changed since the copy `fork` was made, and possibly some others."""
         shared = set(map(id, fork._leaves))
         for leaf in self._leaves:
             if id(leaf) in shared or not leaf.sort_keys:
@@ -302,7 +305,7 @@ class Collection:
         return range(max(number - 1, 0), min(number + 1, len(self._bounds)))
 
     def extend(self, sort_keys: list[Any], keys: list[Cell], values: list[Cell]) -> None:
-        """Append sorted rows that follow all others."""
+        """Append rows in sorted order. Their sort keys must be above those of all existing rows."""
         self.has_encoded_keys = self.has_encoded_keys or bytes in map(type, keys)
         self.has_encoded_values = self.has_encoded_values or bytes in map(type, values)
         self.length += sum(map(length_hint, keys)) + sum(map(length_hint, values))

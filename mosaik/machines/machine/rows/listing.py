@@ -42,7 +42,10 @@ def paged_collections(rows: Rows) -> dict[str, PagedCollection]:
 
 
 def list_pages(fork: Rows, pool: PagePool, pins: list[object]) -> Iterator[bytes]:
-    """Write all unwritten pages to the file, pin every page, and yield the chunks that list them."""
+    """Yield the checkpoint chunks that list the pages of the rows, after writing any unwritten page.
+
+    Every page is added to `pins`, which keeps its space in the page file from being reused.
+    """
     collections = paged_collections(fork)
     yield _encode(
         [

@@ -33,7 +33,7 @@ class PagedCollection(Collection):
     """A `Collection` whose leaves can be evicted to a file. Any read may raise `UnreadablePage`.
 
     Attributes:
-        key_length: The part of `length` that the keys have.
+        key_length: The total length of the keys, which is included in `length`.
         hides_values: True for the result of `fork_keys`, which shares its source's pages and is only read.
     """
 

@@ -116,7 +116,10 @@ class PagePool:
         return columns
 
     def store(self, page: Page) -> bytes:
-        """Write a page unless the file has it, and return its extent. It must not change meanwhile."""
+        """Write a page to the page file unless it is there already, and return its location in the file.
+
+        The page must not change meanwhile.
+        """
         columns = page.columns
         if not page.extent:
             extent = self.file.write(_encode(columns))

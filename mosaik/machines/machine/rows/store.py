@@ -54,7 +54,10 @@ _decode_columns: Final = msgspec.msgpack.Decoder(Columns).decode
 
 
 class Rows:
-    """The encoded attributes of a machine by name: a head for each, and a `Collection` for a container.
+    """A machine's encoded attributes by name.
+
+    `heads` tells how each attribute is stored, and holds its whole value or its empty container.
+    `collections` has the rows of each attribute that is stored with a row per element.
 
     Attributes:
         deletions: Counts the rows that `apply` has deleted from this object. Its owner may reset it.
@@ -118,7 +121,7 @@ class Rows:
             self.collections[name] = Collection(is_indexed=kind == INDEXED)
 
     def snapshot(self) -> Iterator[bytes]:
-        """Fork the rows now, and return an iterator that encodes the fork."""
+        """Copy the rows now, and return an iterator over the snapshot chunks of that copy."""
         return self.fork()._drain()
 
     def _drain(self) -> Iterator[bytes]:
@@ -131,7 +134,10 @@ class Rows:
         yield _encode(None)
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Replace all rows. Take only the chunks that `snapshot` produced from the iterator."""
+        """Replace all rows with a snapshot's.
+
+        Any chunks after the end of the snapshot stay in the iterator.
+        """
         self.clear()
         try:
             while (head := _decode_head(next(chunks, b""))) is not None:

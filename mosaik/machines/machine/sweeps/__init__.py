@@ -10,9 +10,10 @@ once, whichever member leads. Only effects are logged, so a slice can be cut by 
 A slice that raises has no effect, and is repeated with half as many rows. If a single row raises, the sweep
 stays before it, and is retried as any failed timer is.
 
-Commands go on meanwhile, and each kind of sweep has a rule for them:
+Commands keep running during a sweep, and each kind of sweep has a rule for them:
 
-* An index holds exactly the records up to the cursor. Commands maintain those; see `indexes.keeper`.
+* An index has entries for exactly the rows up to the cursor. Commands maintain those entries; see
+  `indexes.keeper`.
 * A retired field reads as its default before it is deleted, and no command can store it.
 * A backfill visits keys. The sort keys of a dict can change, so a backfill over a dict iterates over a copy
   of the keys. Over a table, it goes from the start of its range to the last key that the range had when the

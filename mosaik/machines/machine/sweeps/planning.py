@@ -29,7 +29,10 @@ from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 def index_sweeps(
     rows: Rows, indexes: Mapping[str, DeclaredIndex], in_slices: Container[str]
 ) -> dict[str, Sweep]:
-    """Return the running or new sweep of each unbuilt index that is large, or is in `in_slices`."""
+    """Return the background sweep, running or new, that builds each unfinished index, by the index's name.
+
+    An index gets a new sweep only if its source is large, or if its name is in `in_slices`.
+    """
     sweeps: dict[str, Sweep] = {}
     for name, index in indexes.items():
         source = index.definition.source
@@ -50,7 +53,7 @@ def deletion_sweep(rows: Rows, name: str) -> Sweep:
 
 
 def start_sweeps(rows: Rows, sweeps: Iterable[Sweep], now_ms: int) -> list[Change]:
-    """Return the changes that start those of mosaik's own sweeps which are not running."""
+    """Return the row changes that start these index builds or deletions, except those that already run."""
     staged = TimerChanges(rows)
     for sweep in sweeps:
         key = own_key(sweep.kind, sweep.name)
@@ -64,7 +67,7 @@ def start_sweeps(rows: Rows, sweeps: Iterable[Sweep], now_ms: int) -> list[Chang
 
 
 def end_index_sweeps(rows: Rows, indexes: Mapping[str, DeclaredIndex]) -> list[Change]:
-    """Return the changes that end the build of each index that is complete, or is not among these."""
+    """Return row changes that end the build of any index that is complete, redefined or not in `indexes`."""
     staged, drops = TimerChanges(rows), list[Change]()
     for key, sweep in sweeps_in(rows):
         if sweep.kind is not SweepKind.INDEX:
@@ -104,7 +107,7 @@ def awaited_sweep(
 def require_no_backfill_of_retired(
     definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec
 ) -> None:
-    """Refuse a schema that deletes values while a backfill from the same migration may need them."""
+    """Raise `RowDoesNotFit` if the spec `new` deletes retired values that a running backfill may need."""
     for _, sweep in sweeps_in(rows):
         if sweep.kind is SweepKind.BACKFILL and (part := _retired_part(definition, old, new)):
             raise RowDoesNotFit(
@@ -129,7 +132,7 @@ def _retired_part(definition: Definition, old: MachineSpec, new: MachineSpec) ->
 
 
 def describe_lost_mark(definition: Definition, spec: MachineSpec, stored: Iterable[str]) -> str:
-    """Return a refusal if this code lacks `Retired` on a field that is still being deleted, or "".
+    """Return why this code is refused if it lacks `Retired` on a field that is still being deleted, or "".
 
     `stored` is the result of `MachineCode.stored_names`.
     """

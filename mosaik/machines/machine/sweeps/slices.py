@@ -48,14 +48,17 @@ _MAX_KEY_BYTES: Final = 128 << 20
 
 @dataclass(slots=True)
 class Pace:
-    """How long a slice may take, and how many rows may still be visited. Only tests set `rows`."""
+    """The limits of a sweep: the `seconds` that one step may take, and the `rows` that may still be visited.
+
+    Only tests set `rows`.
+    """
 
     seconds: float = SLICE_SECONDS
     rows: float = inf
 
 
 class Slice:
-    """Visits the next rows of a sweep.
+    """One step of a background sweep, which visits the next rows of an attribute for a few milliseconds.
 
     Attributes:
         changes: The row changes that this slice makes outside its transaction.
@@ -145,7 +148,7 @@ class Slice:
             yield row
 
     def _copy_keys(self, source: Elements, rows: Rows) -> None:
-        """Run the first slice over a dict: copy its keys, because a row's sort key may change later."""
+        """Copy a dict's keys, to begin a backfill over it, because its sort keys may change later."""
         if not source.rows.count:
             self._is_last = True
             return
@@ -161,7 +164,10 @@ class Slice:
     # -- the timer ----------------------------------------------------------------------------------
 
     def after_success(self, rows: Rows, now_ms: int) -> list[Change]:
-        """Return the changes that advance the cursor and reset the timer. `rows` include this slice."""
+        """Return the row changes that save the sweep's progress and schedule its next step, or that end it.
+
+        `rows` must already include the changes of this step.
+        """
         self._pace.rows -= self._count
         if find_timer(rows, self.timer.key) != self.timer:
             return []  # The backfill has cancelled itself.
@@ -195,14 +201,18 @@ class Slice:
         return int(min(2 * self.sweep.limit, max(fitting, FIRST_LIMIT), _MAX_LIMIT))
 
     def is_passing(self, rows: Rows, error: BaseException) -> bool:
-        """Return True if an error may go away with fewer rows, or once a running index build ends."""
+        """Return True if a step's error may go away with fewer rows, or once a running index build ends."""
         may_need_index = self.sweep.kind is SweepKind.BACKFILL and isinstance(
             error, AdditionNotInForce
         )
         return self._count > 1 or (may_need_index and SweepKind.INDEX in _running_kinds(rows))
 
     def after_error(self, rows: Rows, error: BaseException, now_ms: int) -> list[Change]:
-        """Return the changes that repeat this slice: at once with fewer rows, or later as a failure."""
+        """Return the row changes that schedule this failed step again.
+
+        If the error may go away by itself, the step is repeated soon with half as many rows.
+        Otherwise it counts as a failure of the sweep's timer, which is retried with backoff.
+        """
         timer, sweep = self.timer, replace(self.sweep, limit=max(self._count // 2, 1))
         if self.is_passing(rows, error):
             staged = TimerChanges(rows)

@@ -27,14 +27,16 @@ class SweepKind(StrEnum):
 
 
 class Sweep(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The progress of one sweep over the attribute `source`.
+    """The progress of one background pass over all rows of the attribute `source`.
+
+    Such a *sweep* builds an index, deletes the values of retired fields, or runs a backfill.
 
     Attributes:
         name: The stored name of the index or the backfill. For a deletion, it is the source's name.
         total: The number of rows that the sweep expects to visit. `done` counts those visited so far.
         cursor: The sort key of the last row that it has visited, or None before the first.
         end: The last sort key to visit, or None to go on until there is no further row.
-        limit: The most rows of its next slice.
+        limit: The most rows that the sweep's next step may visit.
         definition: The text of an index's definition.
         then: The encoded command to run after a backfill. When the last row was visited, this command moves
             to the backfill's timer, and `is_finished` is set.
@@ -62,7 +64,7 @@ _decode: Final = msgspec.msgpack.Decoder(Sweep).decode
 
 
 def own_key(kind: SweepKind, name: str) -> str:
-    """Return the timer's key for a sweep that mosaik starts."""
+    """Return the key of the timer that drives one of mosaik's own sweeps: an index build or a deletion."""
     return f"@{kind} {name}"
 
 
@@ -78,7 +80,7 @@ def count_sweeps(rows: Rows) -> int:
 
 
 def find_sweep(rows: Rows, key: str) -> Sweep | None:
-    """Return the sweep of a timer, if it has one."""
+    """Return the sweep that the timer `key` drives, or None."""
     sweeps = rows.collections.get(SWEEPS)
     row: Any = None if sweeps is None else sweeps.get(key.encode())
     return None if row is None else _decode(row[1])

@@ -1,7 +1,8 @@
-"""Remove the keys of deleted rows from mosaik's own records, so that a purge leaves no copy of them.
+"""Remove the keys of deleted rows from mosaik's own rows, so that a purge leaves no copy of those keys.
 
-A sweep is a background pass over a table, such as a backfill. It stores its bounds and its cursor as keys.
-Each moves to the nearest row that exists, so the sweep still has the same rows before and behind it.
+A sweep is a background pass over a table, such as a backfill. It stores its bounds and its cursor
+as keys. Each of those keys moves to the nearest row that exists, so the sweep still has the same
+rows before and behind it.
 
 A sweep that has failed also stores an error message, which may quote a key. The message is cleared, and the
 sweep is retried at once. If it fails again, the new message quotes only rows that exist.
@@ -37,7 +38,7 @@ class DropStaleKeys(
     tag_field=NAME_FIELD,
     forbid_unknown_fields=True,
 ):
-    """The log entry that removes such keys.
+    """The log entry that removes the keys of deleted rows and timers from sweeps and stored trace contexts.
 
     Attributes:
         sweep: The key that identifies the sweep to clean, or None.
@@ -54,7 +55,7 @@ class DropStaleKeys(
 
 
 def is_stale_trace(rows: Rows, sort_key: bytes) -> bool:
-    """Return True if there is a trace with this sort key, and no timer."""
+    """Return True if a trace context is stored at this sort key for a timer that no longer exists."""
     traces, timers = rows.collections.get(TIMER_TRACES), rows.collections.get(TIMERS)
     has_timer = timers is not None and timers.get(sort_key) is not None
     return traces is not None and traces.get(sort_key) is not None and not has_timer

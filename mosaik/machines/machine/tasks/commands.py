@@ -43,7 +43,11 @@ class TaskCommand(
 
 
 class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
-    """A new leader ends the runs of earlier leaders, and stores the `periods` of its periodic tasks."""
+    """The command with which the new leader of `term` ends the task runs of earlier leaders.
+
+    It also stores `periods`, the schedules of the periodic tasks in that leader's code.
+    `is_handover` is True if the leader took office by a leadership transfer.
+    """
 
     term: int
     is_handover: bool
@@ -65,7 +69,10 @@ class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
 
 
 class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
-    """The leader of `term` starts up to `limit` due tasks. See `next_start` for `slots`."""
+    """The command with which the leader of `term` starts up to `limit` due tasks.
+
+    `slots` says how many tasks of each function may run at once.
+    """
 
     term: int
     slots: dict[str, int]
@@ -82,7 +89,8 @@ class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
 class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
     """Reports that a task has returned. The `command` that it returned, if any, runs in the same entry.
 
-    If the task has a `final_error`, its `on_failure` gives the command.
+    If the task has a `final_error`, the entry runs the command from the task's `on_failure`
+    instead.
     """
 
     id: str
@@ -100,7 +108,8 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
     def revert(self, store: TaskStore, cause: BaseException, site: ErrorSite, now_ms: int) -> None:
         """Undo `apply` because the returned command has failed, and store that command for a retry.
 
-        If it needs only the end of a rollout, the run stays, and its leader proposes the outcome again.
+        If the command has failed only because a rolling upgrade is unfinished, the task stays
+        running, and its leader proposes the outcome again.
         """
         store.undo()
         task = store.find(self.id)
@@ -120,9 +129,10 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
 
 
 class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
-    """A run has raised or timed out. See `lifecycle.fail` for `retry_ms`.
+    """Reports that a run of a task has raised or timed out.
 
-    `has_returned` says that the work is done, but its result is no command.
+    `retry_ms` is the delay before the next attempt, or None if there is none. `has_returned` means
+    that the function did its work, but returned something that is not a valid command.
     """
 
     id: str
@@ -148,7 +158,7 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
 
 
 class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
-    """Returns a run to the queue, because its leader is closing or its code files have changed.
+    """Returns a running task to the queue, because its leader is closing or its code files have changed.
 
     `is_in_doubt` is False if the function was not called.
     """
@@ -166,7 +176,7 @@ class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
 
 
 class ExtendLease(TaskCommand, frozen=True, tag="@extend_task_lease"):
-    """The runs of `term` may go on for `duration_ms`, whichever member leads."""
+    """Lets the task runs that began in `term` continue for `duration_ms`, even if another member leads."""
 
     term: int
     duration_ms: int
@@ -176,7 +186,7 @@ class ExtendLease(TaskCommand, frozen=True, tag="@extend_task_lease"):
 
 
 class AwaitPurge(TaskCommand, frozen=True, tag="@await_purge"):
-    """A run waits for a purge that begins after the log `index`. With None, it no longer does."""
+    """Notes that a running task waits for a purge that begins after the log `index`. None ends the wait."""
 
     id: str
     run: int
@@ -191,7 +201,10 @@ class AwaitPurge(TaskCommand, frozen=True, tag="@await_purge"):
 
 
 class CancelTasks(TaskCommand, frozen=True, tag="@cancel_tasks"):
-    """An operator cancels up to `BATCH` tasks. `only_failed` spares those that were retried meanwhile."""
+    """The command with which an operator cancels up to `BATCH` tasks.
+
+    With `only_failed`, it spares the tasks that have been retried since the operator selected them.
+    """
 
     ids: list[str]
     only_failed: bool = False
@@ -206,7 +219,10 @@ class CancelTasks(TaskCommand, frozen=True, tag="@cancel_tasks"):
 
 
 class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
-    """An operator retries the failed ones among up to `BATCH` tasks. It stops at `BATCH_BYTES`."""
+    """The command with which an operator retries those of up to `BATCH` tasks that have failed.
+
+    It stops once the retried tasks' arguments reach `BATCH_BYTES`.
+    """
 
     ids: list[str]
 
@@ -221,7 +237,7 @@ class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
 
 
 class EraseErrors(TaskCommand, frozen=True, tag="@erase_task_errors"):
-    """A purge erases the earlier errors of up to `BATCH` tasks that will run again."""
+    """The command with which a purge erases old error texts of up to `BATCH` tasks that will run again."""
 
     ids: list[str]
 
@@ -235,7 +251,10 @@ class EraseErrors(TaskCommand, frozen=True, tag="@erase_task_errors"):
 
 
 class ReleaseTasks(TaskCommand, frozen=True, tag="@release_tasks"):
-    """An operator lets tasks start again after a restore. The result is 1 if they were suspended."""
+    """The command with which an operator lets tasks start again after a restore from a backup.
+
+    The result is 1 if the tasks were suspended, and otherwise 0.
+    """
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         was_held = store.is_held
@@ -244,7 +263,10 @@ class ReleaseTasks(TaskCommand, frozen=True, tag="@release_tasks"):
 
 
 class PauseTasks(TaskCommand, frozen=True, tag="@pause_tasks"):
-    """An operator pauses or resumes a function. The result is 1 if that is a change."""
+    """The command with which an operator pauses or resumes all tasks of one function.
+
+    The result is 1 if that changed anything, and otherwise 0.
+    """
 
     function: str
     is_paused: bool

@@ -13,9 +13,9 @@ _JITTER: Final = 0.25
 
 
 class Retry(Exception):
-    """Raise it in a task to choose the delay of the next run, as an HTTP ``Retry-After`` demands.
+    """An exception with which a task chooses the delay before its next run, as for an HTTP ``Retry-After``.
 
-    It uses up an attempt, like any other exception.
+    Raising it uses up an attempt, like any other exception.
 
     Args:
         after: The least delay in seconds, up to 1e10. Zero or less means none.

@@ -28,20 +28,22 @@ class TaskRun:
     """One run of a task. mosaik creates it. To call a task's function in a unit test, create one yourself.
 
     Args:
-        id: See the attribute.
-        attempt: See the attribute.
+        id: The task's id.
+        attempt: The number of the run, from 1.
         group: What `group` returns, such as a mock.
-        scheduled_at: See the attribute. By default it is now.
+        scheduled_at: The time at which the task was first due. By default it is now.
 
     Attributes:
         id: The task's id, a UUID. It is the same in every run, also after a restore, and no other task
             has it. Give it to the receiver as an idempotency key. Each period of a periodic task has its own.
         attempt: The number of this run, from 1. It also counts the runs that a change of leader or a
             deploy has interrupted, so it can exceed ``attempts``.
-        scheduled_at: The instant that the task is for, which is when it was first due. It is the same in
-            every run. Its zone is that of ``cron``, or UTC. A run that makes up for several has the earliest.
-        is_cancelled: True once the run should stop: it was cancelled or has timed out, or this node no
-            longer leads. A coroutine also gets `asyncio.CancelledError`. A plain function has only this.
+        scheduled_at: The time at which the task was first due. It is the same in every run. Its
+            time zone is the task's ``timezone``, or UTC. If one run makes up for several missed
+            times, this is the earliest of them.
+        is_cancelled: True once the run should stop: it was cancelled or has timed out, or this node
+            no longer leads. A coroutine also gets `asyncio.CancelledError`. A plain function must
+            check this attribute.
     """
 
     def __init__(
@@ -61,12 +63,13 @@ class TaskRun:
     def group(self) -> Group[Any, Any, Any]:
         """The group on this node, for example to query the state. Closing it has no effect.
 
-        In a plain function, it has `query`, `execute` and `purge`, which block and need no ``await``.
-        Annotate the run as `mosaik.blocking.TaskRun` to tell a type checker so. With ``process=True``, an
-        ``async def`` has only those three as well, and awaits them.
+        In a task that is a plain function, the group has `query`, `execute` and `purge`, which
+        block and need no ``await``. Annotate the run as `mosaik.blocking.TaskRun` to tell a type
+        checker so. In an ``async def`` task with ``process=True``, the group also has only those
+        three methods, and the task awaits them.
 
-        Here, `purge` raises `PurgeIncomplete` instead of returning an incomplete report, and does not
-        count towards the task's timeout. `leave` is refused.
+        In a task, `purge` raises `PurgeIncomplete` instead of returning an incomplete report, and
+        its time does not count towards the task's timeout. `leave` is refused.
         """
         if self._group is None:
             raise ConfigError("this TaskRun has no group; run the task through MachineHarness")
@@ -122,15 +125,18 @@ class ThreadGroup:
     ) -> Applied[T]:
         """Execute a command, and block until it is applied.
 
-        Each run of the task executes it again. Only a command that the task returns is applied exactly
-        once.
+        Each run of the task executes the command again. Only a command that the task returns is
+        applied exactly once.
         """
         return self._wait(
             lambda: self._group.execute(command, timeout=timeout, idempotency_key=idempotency_key)
         )
 
     def purge(self, *, backups: bool = False) -> PurgeReport:
-        """Do `mosaik.Group.purge`, but raise `PurgeIncomplete` if the purge is incomplete."""
+        """Run `mosaik.Group.purge` and block until it ends.
+
+        Raise `PurgeIncomplete` if the purge is incomplete.
+        """
         return self._wait(lambda: self._group.purge(backups=backups))
 
     def _wait(self, work: Callable[[], Awaitable[T]]) -> T:

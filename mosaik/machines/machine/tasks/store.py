@@ -82,7 +82,7 @@ class Phase(IntEnum):
 
 
 class Pause(IntEnum):
-    """Why no task of a function starts. The numbers are part of the log format."""
+    """Why the tasks of a function are paused. The numbers are part of the log format."""
 
     OPERATOR = 0
     #: One of its tasks has killed the leaders that ran it.
@@ -92,33 +92,41 @@ class Pause(IntEnum):
 
 
 class PurgeCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A call of ``purge`` in this `run` has not returned. Any purge after the log `index` satisfies it."""
+    """Notes that a task called ``purge`` in its run number `run`, and is still waiting for it.
+
+    Any purge that begins after the log `index` satisfies that call.
+    """
 
     run: int
     index: int
 
 
 class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One task without its arguments. Times are log times.
+    """The stored state of one task, without its arguments. Times are log times in Unix milliseconds.
 
     Attributes:
         position: Its position in the order of enqueueing.
-        due_ms: When it may start. While it runs, when it started, and once it has failed, when that was.
+        due_ms: When the task may start. For a running task, when it started, and for a failed task,
+            when it failed.
         first_due_ms: When it was first due.
         every_ms: The period, or 0.
-        runs: The runs that have started. With the id, it names the current one.
+        runs: The number of runs that have started. With the id, it identifies the current run.
         term: The term in which the last run started.
         failures: The runs that raised or timed out.
         lost_runs: The consecutive runs whose leader vanished.
         error: The last error, as "Class: text".
-        site: Where that was raised.
+        site: Where the last error was raised.
         cron: The calendar schedule, in place of a period.
-        has_returned: The function has done its work. A further run only proposes the kept command.
+        has_returned: The function has done its work. A further run only proposes the command that
+            it returned.
         is_replaced: A later task was enqueued with the same key, so this one is removed if it fails for good.
         is_in_doubt: A run has timed out or was interrupted, and may have had its effect.
-        has_company: The task is a suspect, and other tasks ran during its last run.
-        final_error: The error for an `on_failure` that has failed, or "". A further run only repeats that.
-        handovers: The runs since the last failure that a stop or a transfer has interrupted.
+        has_company: The task is suspected of crashing its process, but other tasks ran during its
+            last run, so it may not be the cause.
+        final_error: The task's last error if its `on_failure` has failed, or "". A further run only
+            repeats `on_failure`.
+        handovers: The number of runs since the last failure that a stop or a leadership transfer
+            has interrupted.
         purge_call: Lets the next run join the purge for which an interrupted run was waiting.
     """
 
@@ -250,9 +258,10 @@ def data_stamp(rows: Rows) -> object:
 
 
 class TaskStore:
-    """Reads and writes the tasks in some rows. Write nothing while an iterator is in use.
+    """Reads and writes the tasks that `rows` store. Write nothing while an iterator is in use.
 
-    A write takes effect at once, and is added to `changes`. `final_failure` is set by `lifecycle`.
+    A write changes the rows at once, and is also added to `changes` for the log. `lifecycle` sets
+    `final_failure` when a task has failed for the last time.
     """
 
     def __init__(self, rows: Rows) -> None:
@@ -286,7 +295,7 @@ class TaskStore:
         return paused
 
     def leases(self) -> dict[int, int]:
-        """Return by term the log time until which its runs may go on under later leaders."""
+        """Return, for each term with a lease, the log time until which task runs may outlive its leader."""
         leases: dict[int, int] = {}
         for terms, _, expiries in self._collection(_LEASES).scan():
             leases.update(zip(terms, expiries, strict=True))
@@ -336,7 +345,11 @@ class TaskStore:
         return self._collection(_INDEX).count_between(prefix, prefix + _BEYOND)
 
     def earliest_ready(self, *, suspect: bool) -> Iterator[TaskState]:
-        """Yield the first ready task of each function, by due time. `suspect` selects the crash suspects."""
+        """Yield the earliest ready task of each function, ordered by due time.
+
+        With `suspect`, consider only the tasks that are suspected of crashing their process, and
+        otherwise only the others.
+        """
         part, start = _SUSPECT_READY if suspect else _READY, b""
         firsts: list[tuple[bytes, str]] = []
         while columns := next(self._scan(part, start), None):
@@ -384,7 +397,7 @@ class TaskStore:
         return next(self.in_queue(queue), None)
 
     def with_key(self, name: str, key: str, *, started: bool) -> list[TaskState]:
-        """Return a function's live tasks with this key: those that have `started`, or the others."""
+        """Return the unfailed tasks of function `name` that have `key`, and have or have not `started`."""
         part = _KEY_STARTED if started else _KEY_UNSTARTED
         return [*self._under(part + _text(name) + _text(key))]
 
@@ -440,7 +453,7 @@ class TaskStore:
             self._change_head(release, hold)
 
     def undo(self) -> list[Change]:
-        """Leave the rows as they were found, and return the changes that were taken back."""
+        """Revert this store's writes to the rows, and return those writes as a list of changes."""
         changes = self.changes
         self._rows.apply(reversed(self._reversals))
         self.changes = []

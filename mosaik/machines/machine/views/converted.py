@@ -46,7 +46,10 @@ class ConvertedElements(CheckedElements):
 
 
 class UnsortedTableView(DictView):
-    """Stands for a `Table` whose rows are still those of a dict. Each loop and range sorts all keys."""
+    """A view that acts as a `Table` while the attribute's rows are still stored as a dict.
+
+    Each loop and each range sorts all keys.
+    """
 
     __slots__ = ()
     stands_for = Table

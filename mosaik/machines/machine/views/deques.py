@@ -14,7 +14,7 @@ _MUTATED: Final = "deque mutated during iteration"
 
 
 class DequeView(ContainerView, MutableSequence[Any]):
-    """Stands for a `deque`."""
+    """A view that lets a command or query use an attribute's stored rows as a `deque`."""
 
     __slots__ = ("_elements",)
     stands_for = deque

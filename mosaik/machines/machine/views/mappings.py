@@ -36,7 +36,7 @@ _MISSING: Final[Any] = object()
 
 
 class _Column:
-    """What `keys()`, `values()` and `items()` have in common."""
+    """The base class of the objects that a mapping view's `keys()`, `values()` and `items()` return."""
 
     _mapping: Any
     _what: ClassVar[int]
@@ -151,7 +151,7 @@ class _MappingView(ContainerView, MutableMapping[Any, Any]):
 
 
 class TableView(_MappingView, Table[Any, Any]):
-    """Stands for a `Table`."""
+    """A view that lets a command or query use an attribute's stored rows as a `Table`."""
 
     __slots__ = ("_elements",)
     stands_for = Table
@@ -206,7 +206,10 @@ class TableView(_MappingView, Table[Any, Any]):
 
 
 def _identity(key: Any) -> Cell:
-    """Return the value under which the key index files a key. Equal keys give the same value."""
+    """Return the form of a dict key by which its row is looked up.
+
+    Equal keys, such as 1 and 1.0, share it.
+    """
     plain = key
     if isinstance(key, str):
         plain = key if type(key) is str else str.__str__(key)
@@ -218,7 +221,7 @@ def _identity(key: Any) -> Cell:
 
 
 class DictView(_MappingView):
-    """Stands for a `dict`."""
+    """A view that lets a command or query use an attribute's stored rows as a `dict`."""
 
     __slots__ = ("_elements",)
     stands_for: ClassVar[Any] = dict
@@ -260,7 +263,7 @@ class DictView(_MappingView):
 
 
 class OrderedDictView(DictView):
-    """Stands for an `OrderedDict`."""
+    """A view that lets a command or query use an attribute's stored rows as an `OrderedDict`."""
 
     __slots__ = ()
     stands_for = OrderedDict
@@ -282,7 +285,10 @@ class OrderedDictView(DictView):
 
 
 class DefaultDictView(DictView):
-    """Stands for a `defaultdict`. The keys that a query adds by reading them end with the query."""
+    """A view that lets a command or query use an attribute's stored rows as a `defaultdict`.
+
+    The keys that a query adds by reading them are discarded when the query ends.
+    """
 
     __slots__ = ()
     stands_for = defaultdict
@@ -315,7 +321,10 @@ _COUNTER: Final = vars(Counter)
 
 
 class CounterView(DictView):
-    """Stands for a `Counter`, and borrows those of its methods that work on any mapping."""
+    """A view that lets a command or query use an attribute's stored rows as a `collections.Counter`.
+
+    It borrows those methods of `Counter` that work on any mapping.
+    """
 
     __slots__ = ()
     stands_for = Counter

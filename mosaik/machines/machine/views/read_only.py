@@ -44,7 +44,7 @@ def has_mutable_record(value: Any) -> bool:
 
 
 class _ReadOnly(Shape):
-    """The shape of a read-only container. The container is filled first, and then refuses writes."""
+    """Tells `copy_value` how to build a read-only container: it is filled first, and then refuses writes."""
 
     is_mutable = True
 

@@ -20,7 +20,11 @@ from mosaik.state_machine.values.object_state import states_within
 
 
 class Savepoint:
-    """The steps that undo one inner call. `views` is the class of views, which add their own undo steps."""
+    """The steps that undo a command which another command has called.
+
+    `views` is the base class of the views of rows. They add their own undo steps, so `watch` skips
+    them.
+    """
 
     __slots__ = ("_check", "_seen", "_views", "steps")
 

@@ -26,7 +26,11 @@ def _in_place(update: Callable[[Any, Any], None]) -> Any:
 
 
 class SetView(ContainerView):
-    """Stands for a `set`. Comparing or intersecting it with a small set reads only that set's rows."""
+    """A view that lets a command or query use an attribute's stored rows as a `set`.
+
+    Intersecting the view with a small set, or testing that it contains one, reads only that set's
+    rows.
+    """
 
     __slots__ = ("_elements",)
     stands_for = set

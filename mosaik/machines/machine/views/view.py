@@ -96,9 +96,10 @@ def calling_frame() -> FrameType:
 
 
 class ContainerView:
-    """A container whose elements are rows.
+    """The base class of the views that present an attribute's stored rows as a Python container.
 
-    It `is_indexed` if its rows are not sorted by key, as in a dict, so that finding a key takes an index.
+    `is_indexed` is True if the rows are not sorted by key, as in a dict, so that finding a key
+    takes an index.
 
     Code such as `dataclasses.asdict` calls `type(view)(items)`. That returns an instance of `stands_for`.
     """

@@ -5,10 +5,12 @@ Theory of operation
 A receiver is a member, for a client; the leader, for a member; and the spec in force, for the leader. An
 `Adapter` removes the parts that the receiver lacks if they have their default, and names any other such part.
 
-An idempotency key comes with a fingerprint of its command, which the group compares with that of the first
-use. Older code knows no added part, so the fingerprint is that of the command without the added parts that
-have their default. Whoever knows that a part was added, and finds it at its default, computes it again.
-Likewise a retired part stays in the fingerprint after its line is deleted, and is filled in for that.
+An idempotency key comes with a fingerprint of its command, which the group compares with that of
+the first use. Older code knows no added part, so the fingerprint is that of the command without the
+added parts that have their default. Any sender or leader that knows that a part was added, and
+finds the part at its default, recomputes the fingerprint without it. A retired part stays in the
+fingerprint even after the code has deleted it, so its default is filled in before the fingerprint
+is computed.
 """
 
 from collections.abc import Callable, Mapping
@@ -40,7 +42,8 @@ from mosaik.primitives.session_header import FINGERPRINT_SIZE, fingerprint_of, u
 class Calls(NamedTuple):
     """The commands or the queries that a `Machine` declares. ``kind`` is "command" or "query".
 
-    ``describe`` returns the schema of a version without some tags. These calls lack the ``untagged`` ones.
+    ``describe`` returns the schema of a machine version, given the class tags to leave out. These
+    calls are encoded without the class tags in ``untagged``.
     """
 
     machine: str
@@ -94,8 +97,9 @@ class Calls(NamedTuple):
 class Adapter:
     """Rewrites the encoded calls of one machine version so that a receiver's schema accepts them.
 
-    ``added`` has the defaults that the receiver has recorded for its added parts, by path. Such a part need
-    not be in force. ``refused`` says what the receiver lacks for some calls, by their names.
+    ``added`` has the defaults that the receiver has recorded for added arguments and fields, by
+    path. Those need not be in force yet. ``refused`` maps the name of each call that must be
+    refused to what the receiver lacks for it.
     """
 
     def __init__(
@@ -180,7 +184,7 @@ class Adapter:
         return self._strict.apply(self.without_tags(call))
 
     def with_retired(self, call: bytes) -> bytes:
-        """Fill in the defaults of the retired parts that the sender's code has deleted from a call."""
+        """Return an encoded call with the defaults of retired arguments that the sender's code deleted."""
         return self._to_undeleted.apply(call)
 
     def _earliest(self, call: bytes) -> bytes:
@@ -191,7 +195,7 @@ class Adapter:
     ) -> bytes:
         """Return the `SessionHeader.key`, with its fingerprint, that older code computes for a command.
 
-        ``complete`` gives the command the parts that its sender has left out.
+        ``complete`` fills in the arguments and fields that the command's sender has left out.
         """
         with suppress(
             Exception
@@ -205,9 +209,10 @@ class Adapter:
         return key
 
     def adapt_payload(self, payload: bytes) -> bytes:
-        """Adapt the call and the idempotency key in a payload.
+        """Rewrite the call and the idempotency key in a command's payload for the receiver's schema.
 
-        A part that the receiver lacks stays in the call, for the receiver to refuse.
+        An argument that the receiver lacks and that cannot be left out stays in the call, so the
+        receiver refuses it.
         """
         try:
             header, call = unwrap(payload)

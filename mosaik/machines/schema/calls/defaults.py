@@ -89,9 +89,10 @@ def optional_paths(call_type: Any, version: int) -> set[str]:
 def added_defaults(
     call_type: Any, version: int, pairs: Pairs, earlier: Mapping[str, bytes]
 ) -> dict[str, bytes]:
-    """Return the defaults of the parts that the second tree adds without `Since`, by path.
+    """Return the encoded defaults of the arguments and fields that new code adds without `Since`, by path.
 
-    A default in ``earlier`` overrides that of the code.
+    ``pairs`` matches the old calls with the new ones. A default in ``earlier`` overrides the
+    default in the code.
     """
     paths = {part.path for part in pairs.new_fields() if part.slot.since == 1}
     return call_defaults(call_type, version, paths, earlier)
@@ -104,10 +105,11 @@ def omissible_defaults(
     code: Trees,
     earlier: Mapping[str, bytes],
 ) -> dict[str, bytes]:
-    """Return the defaults of the parts that stored calls and older callers may omit under new ``code``.
+    """Return the defaults of the arguments and fields that stored calls and older callers may omit, by path.
 
-    That is the new parts, those that have lost their `Since`, and the ``earlier`` ones, whose paths may have
-    changed. ``code`` is the schema of ``call_type`` in ``version``. It holds the default of a `Since` itself.
+    These are the ones that ``code`` adds, the ones that have lost their `Since`, and the ones in
+    ``earlier``, whose paths may have changed. ``code`` is the schema of ``call_type`` in
+    ``version``. That schema itself holds the default of anything that has a `Since`.
     """
     pairs = Pairs(recorded, Tree(code.schema, deleted_parts(recorded, code.commands)))
     defaults = added_defaults(call_type, version, pairs, earlier)

@@ -55,16 +55,19 @@ class Edits(NamedTuple):
     """The arguments and fields that an `Editor` adds to calls, removes from them or refuses.
 
     Attributes:
-        fill: The value that a part gets if it is missing.
-        omit: The value with which a part is removed.
-        plain: The records that lose the list of a model's unset fields.
-        lacking: The calls, and the parts that were not removed, which raise `Lacking`.
-        narrower: For a part, one with fewer members. A value of another member raises `Lacking`.
-        closed: The parts in which a value raises `Lacking` if it is none of their constants or other members.
-        pinned: The default of a retired part. Any other value raises `Lacking`.
-        drop: The parts that are removed with any value.
-        untagged: The parts whose record loses its tag.
-        declared: The parts that, if missing, take the value of a model's extra field with their name.
+        fill: The encoded value that each of these arguments or fields gets if it is missing.
+        omit: Each of these is removed if it has the given encoded value.
+        plain: The classes from which Pydantic's list of unset fields is removed.
+        lacking: The calls, arguments and fields that raise `Lacking`, unless they were removed.
+        narrower: For an argument or field, a description that allows fewer values. A value that
+            only the original allows raises `Lacking`.
+        closed: These raise `Lacking` for a value that their type does not list, even if an enum's
+            ``_missing_`` would accept it.
+        pinned: The default of each retired argument or field. Any other value raises `Lacking`.
+        drop: These are removed whatever their value is.
+        untagged: The class tag is removed from the values of these.
+        declared: If one of these is missing, it takes the value of the model's extra field with its
+            name.
     """
 
     fill: Mapping[Part, bytes] = {}
@@ -80,7 +83,7 @@ class Edits(NamedTuple):
 
 
 class Editor:
-    """Applies `Edits` to the calls of a machine."""
+    """Adds, removes or refuses arguments and fields in a machine's encoded calls, as its `Edits` say."""
 
     def __init__(self, machine: str, kind: str, tree: Tree, edits: Edits) -> None:
         self._machine = machine
@@ -183,7 +186,7 @@ def _move_from_extra(values: dict[Any, Any], names: list[Any]) -> None:
 
 
 def _in_declared_order(record: RecordNode, keys: list[str], filled: set[str]) -> list[str]:
-    """Return a record's keys, with each filled-in retired field back at its declared position."""
+    """Return the keys of an encoded object, with each filled-in retired field at its declared position."""
     orders = {it: mark.order for it in keys if it in filled and (mark := record.fields[it].retired)}
     ordered = [it for it in keys if it not in orders]
     # The order of a field names those that were deleted after it, so these are inserted first.
@@ -250,7 +253,7 @@ def _fingerprint_scalar(part: Part, encoded: Any, write: TimeWriter) -> bytes:
 
 
 def time_as_filled(label: str, text: str, cls: Any) -> bytes:
-    """Encode a time in a deleted part's default for a fingerprint.
+    """Encode a time for an idempotency fingerprint, if the time is in the default of a deleted argument.
 
     Groups have stored such fingerprints, so these bytes must never change.
     """
@@ -282,7 +285,7 @@ def _joined(items: list[Any], *, is_map: bool) -> bytes:
 
 
 def _record_of(part: Part, is_map: bool, items: list[Any]) -> RecordNode | None:
-    """Return the record class in a union that an encoded map or array matches, or None."""
+    """Return the class in a union that an encoded map or array is an instance of, or None."""
     for (is_array, tag_field, tag), record in part.records.items():
         if is_array == is_map:
             continue
@@ -300,7 +303,7 @@ def _record_of(part: Part, is_map: bool, items: list[Any]) -> RecordNode | None:
 
 
 def _find_new_member(part: Part, other: Part, record: RecordNode | None, encoded: Any) -> str:
-    """Name the union member of an encoded value if ``part`` allows it and ``other`` does not, or ""."""
+    """Name the type or constant of an encoded value if ``part`` allows it and ``other`` does not, else ""."""
     if record is not None:
         return "" if record.layout in other.records else str(record.layout)
     is_map, items = split_encoded(encoded)
@@ -321,7 +324,7 @@ def _find_new_member(part: Part, other: Part, record: RecordNode | None, encoded
 
 
 def _is_unlisted(part: Part, value: Any) -> bool:
-    """Return True if a part's type does not list a scalar, so only an enum's ``_missing_`` can take it."""
+    """Return True if an argument's type lacks a value, so only an enum's ``_missing_`` could take it."""
     if value.__class__ not in (int, str) or json.dumps(value) in part.labels:
         return False
     if isinstance(value, str) and part.has_text_form:

@@ -16,7 +16,10 @@ MAX_RELIED_BYTES: Final = 256 << 10
 
 
 class ReliedDefaults(NamedTuple):
-    """The defaults of fields and arguments that are not in force under the spec with this ``structure``."""
+    """The defaults of new fields and arguments that a sender asks the log to record.
+
+    They are not yet in force under the machine spec whose digest is ``structure``.
+    """
 
     structure: bytes
     defaults: EncodedDefaults
@@ -26,14 +29,17 @@ relied_codec: Final[Codec[ReliedDefaults]] = PlainCodec(ReliedDefaults, limit=MA
 
 
 class Reliance(NamedTuple):
-    """What a sender must have recorded before it sends some commands to one receiver.
+    """The default values that the log must record before a sender may send some commands to older code.
 
     Attributes:
-        commands: The names of those whose arguments or results have a part that the receiver lacks.
-        encoded: The `ReliedDefaults`.
-        arguments: The defaults of arguments among them, by path. Only these values may be left out.
-        flags: The usage flags that make the defaults last, or None if the spec in force lacks a default.
-        obstacle: Why the defaults cannot be recorded, and the remedy. The commands must then be held.
+        commands: The names of the commands whose arguments or results have a field that the
+            receiver lacks.
+        encoded: The encoded `ReliedDefaults`.
+        arguments: The defaults of the new arguments, by path. Only these values may be left out of
+            a call.
+        flags: The usage flags that keep later releases from replacing the defaults, or None if the
+            spec in force lacks one of the defaults.
+        obstacle: Why the defaults cannot be recorded, and the remedy. The commands must then wait.
     """
 
     commands: frozenset[str] = frozenset()

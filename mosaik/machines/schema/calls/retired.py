@@ -5,9 +5,10 @@ Theory of operation
 A retired part stays in the schema, where it gets a `Retirement`. Once that is recorded,
 the part can have only its default.
 
-The line may then be deleted. But timers, tasks and older callers still hold the part, and so do the
-fingerprints of idempotency keys. The spec's history therefore keeps the part for good, beside the schema
-on which members agree; see `recorded_calls`. Code without the line drops the part before it decodes a call.
+The application may then delete the part's line from its code. But timers, tasks and older callers
+still hold the part, and so do the fingerprints of idempotency keys. The spec's history therefore
+keeps the part permanently, beside the schema on which members agree; see `recorded_calls`. Code
+without the line drops the part before it decodes a call.
 """
 
 from functools import lru_cache
@@ -31,7 +32,10 @@ def recorded_calls(spec: MachineSpec) -> Tree:
 
 
 def deleted_parts(recorded: Tree, code: Tree) -> DeletedParts:
-    """Return the retired parts in ``recorded`` that ``code`` has deleted, by their record's new path."""
+    """Return the retired arguments and fields in ``recorded`` that ``code`` has deleted.
+
+    They are grouped by the path that their call or class has in ``code``.
+    """
     found: DeletedParts = {}
     for old, new in Pairs(recorded, code).records:
         for key, part in old.fields.items():
@@ -46,5 +50,8 @@ def deleted_parts(recorded: Tree, code: Tree) -> DeletedParts:
 
 
 def retired_defaults(tree: Tree) -> dict[Part, bytes]:
-    """Return the encoded default of each retired part, the only value allowed. b"" means absent."""
+    """Return the encoded default of each retired argument or field, which is the only value that it may have.
+
+    Empty bytes mean that it must be absent.
+    """
     return {part: part.retired.default for part in tree.parts.values() if part.retired is not None}

@@ -22,7 +22,7 @@ def unknown_tags(own: Tree, receiver: Tree) -> frozenset[str | int]:
 
 
 def untagged_parts(tagged: Tree, plain: Tree) -> set[Part]:
-    """Return the parts whose record has a tag in the tree ``tagged`` and none in ``plain``."""
+    """Return the arguments and fields whose class has a tag in ``tagged``, but not in ``plain``."""
     pairs = _PairsAcrossTags(tagged, plain).parts
     return {ours for ours, theirs in pairs if Layout() in theirs.records.keys() - ours.records}
 

@@ -33,7 +33,7 @@ _EMPTY: Final = ("c0", "80", "90")
 
 
 class Layout(NamedTuple):
-    """How a record is encoded: as an array or a map, and with which tag in a union."""
+    """How a class with fields is encoded in a call: as an array or a map, and with which tag in a union."""
 
     is_array: bool = False
     tag_field: str = ""
@@ -79,9 +79,11 @@ class Part:
 
     Attributes:
         call: The name of the command or query that contains it.
-        deleted: Its description, if it is retired and the code that was recorded last lacks it.
-        labels: Those of its slot, and one for each value of its enums.
-        meanings: What the labels of those values stand for.
+        deleted: Its description, if it is retired and the most recently recorded code has deleted
+            it.
+        labels: The texts that name its scalar and container types, and one for each value of its
+            enums.
+        meanings: The enum member that each such value stands for, by its label.
         items: The parts within its containers, by the keys of `Slot.items`.
     """
 
@@ -131,16 +133,17 @@ class Part:
         return sorted(it for it in missing if not any(covers(wide, it) for wide in general))
 
     def is_encoded_like(self, other: "Part") -> bool:
-        """Return True if both parts encode alike the values that both allow.
+        """Return True if this argument or field and ``other`` use the same encoding for values both allow.
 
-        A `TextForm` prefixes texts, and `JsonValue` narrows `Any`.
+        They do not if only one has a `TextForm`, which prefixes texts, or is a `JsonValue`, which
+        narrows `Any`.
         """
         return not any(it.startswith("text(") or it == "json" for it in self.labels ^ other.labels)
 
     def is_decided_by_value(self, other: "Part") -> bool:
-        """Return True if the encoded value alone tells which of two parts allow it.
+        """Return True if an encoded value alone shows whether this type, ``other`` or both allow it.
 
-        A value that both allow must also mean the same to both.
+        A value that both types allow must also mean the same to both.
         """
         ours, theirs = other.lacks(self), self.lacks(other)
         shared = {*map(kind_of, self.labels)} & {*map(kind_of, other.labels)}
@@ -153,7 +156,7 @@ class Part:
         return self.is_encoded_like(other) and (is_plain or not ours or not theirs)
 
     def is_narrowed_by(self, other: "Part") -> bool:
-        """Return True if ``other`` refuses some values of this part, and decodes the rest alike."""
+        """Return True if the type ``other`` refuses some values of this type, and decodes the rest alike."""
         return bool(other.lacks(self)) and self.is_decided_by_value(other)
 
     def describe(self, machine: str) -> str:
@@ -182,8 +185,9 @@ def _has_tags(part: Part, seen: set[Part]) -> bool:
 class Tree:
     """The argument trees of a schema's commands and tasks, or of its queries. It is shared and read-only.
 
-    It has the `calls` by name, the `parts` by path, and all `records`. A schema that names a class which it
-    lacks raises `LookupError`, and one with too many parts `ConfigError`.
+    `calls` has the calls by name, `parts` the arguments, fields and items by path, and `records`
+    all calls and classes. Building a tree raises `LookupError` if the schema names a class that it
+    lacks, and `ConfigError` if it has too many parts.
     """
 
     def __init__(
@@ -321,7 +325,7 @@ class _Builder:
 
 
 class Pairs:
-    """Pairs the records and the parts that two trees have at the same position."""
+    """Matches up two schemas' calls: pairs the classes, arguments and fields at the same position."""
 
     def __init__(self, one: Tree, other: Tree) -> None:
         self.records: Final[dict[tuple[RecordNode, RecordNode], None]] = {}
@@ -344,7 +348,7 @@ class Pairs:
                 self._add_records(part.records, theirs[name].records)
 
     def narrowed_parts(self) -> dict[Part, Part]:
-        """Map each part of the first tree to its partner, where the partner allows fewer values."""
+        """Return each argument or field that the second tree narrows, mapped to its narrower counterpart."""
         return {old: new for old, new in self.parts if old.is_narrowed_by(new)}
 
     def new_fields(self) -> Iterator[Part]:

@@ -28,7 +28,9 @@ _STARTS_PER_CHECKPOINT: Final = 1000
 
 
 class LeaderClock:
-    """The deadlines of a machine's timers in one term of this node as the leader, and its checkpoints.
+    """Measures a `StateMachine`'s timers while this node leads in one term, and proposes their commands.
+
+    It also proposes the checkpoints that tell later leaders how much time has passed.
 
     The node must have applied all entries of earlier terms, so that it continues from their last checkpoint.
     """

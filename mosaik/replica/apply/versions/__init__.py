@@ -7,11 +7,13 @@ a ``VERSION`` entry raises it. Both hold a `MachineSpec`, and a snapshot's metad
 spec. A log without a spec is at version 1. Neither entry is a command, so a cluster that holds
 nothing else can still be merged into another.
 
-A spec takes effect when it is *applied*, so it is never lost by a truncation. The applier first
-checks that the local code implements it (`MachineCode`), and then migrates a `StateMachine`. A `Machine` is
-migrated by the leader alone; see `mosaik.machines.machine.replication.leader.migration`.
+A `MachineSpec`, or *spec*, describes the state machine: its version, its schema and its default
+values. A spec takes effect when its log entry is *applied*, so a truncation of the log never undoes
+it. The applier first checks that this node's code implements the spec (`MachineCode`), and then
+migrates a plain `StateMachine`. A `Machine` is migrated by the leader alone; see
+`mosaik.machines.machine.replication.leader.migration`.
 
-* `protocol` tells which release of mosaik all members have. The same specs hold that.
+* `protocol` finds the version of mosaik's protocol that all members support. Specs store it too.
 * `activation` decides when the leader appends a spec, and keeps requests that are too new out of the log.
 * `rollout` tells whether the members declare the same schema, so that its additions can be recorded.
 * `fitness` tells how well this node's code suits the schema in force, and so whether it can lead.

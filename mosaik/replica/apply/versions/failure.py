@@ -16,10 +16,11 @@ class MigrationFailure(NamedTuple):
     """A migration, or a check of the stored values, that has failed on this node.
 
     Attributes:
-        version: The version that it did not reach or change.
-        error: The class of its exception.
+        version: The machine version that the failed attempt was to put in force.
+        error: The class name of the exception.
         reason: The exception's text. It may quote any data, so only the caller of an upgrade gets it.
-        misfit: Names the rows that the schema does not allow, if that is the cause.
+        misfit: A text that names the rows which the new schema does not allow, or "" if the cause
+            is another.
     """
 
     version: int
@@ -41,12 +42,12 @@ class MigrationFailure(NamedTuple):
 
     @property
     def summary(self) -> str:
-        """The cause for a status. It quotes keys at most."""
+        """The cause of the failure, for a member's status. It may quote the keys of rows, but no values."""
         return self.misfit or f"the migration failed with {self.error:.200}"
 
 
 def announce(failure: MigrationFailure | None, bonds: Iterable[Bond]) -> None:
-    """Tell each peer that does not know yet of this node's failure, or of its end."""
+    """Send this node's migration failure, or the news that it is cleared, to each peer that lacks it."""
     summary = failure.summary if failure else ""
     for bond in bonds:
         if bond.announced_failure != summary:

@@ -1,16 +1,19 @@
-"""How well this node's code suits the schema in force and the data, which decides who can lead.
+"""Rates how well this node's code suits the schema in force and the data, to choose a suitable leader.
 
 Theory of operation
 -------------------
-Only the leader runs a `Machine`'s commands, so its code decides which of them work. Each member judges its
-own code, and announces the `Fit` to its peers whenever that changes. `mosaik.services.leadership` moves the
-leadership to a better one if the leader cannot read the data, or if a call needs that. The same message
+Only the leader runs a `Machine`'s commands, so its code decides which of them work. Each member
+judges its own code, and announces the `Fit` to its peers whenever that changes.
+`mosaik.services.leadership` moves the leadership to a voter with a better `Fit` if the leader
+cannot read the data, or if a call needs the other voter's code. The message with the `Fit` also
 says whether the member's state is behind its log; see `mosaik.replica.apply.lag`.
 
-Code that differs from the schema may be unable to read some rows, and another leader may store such a row at
-any time. So that member keeps searching its rows, in slices. It reads all of them once, and then those that
-have changed. Until the first search has ended, it announces the worst and assumes the best. It is then
-neither given the leadership nor gives that away on a guess, which it might have to take back.
+Code that differs from the schema in force may be unable to read some rows, and another leader may
+store such a row at any time. So a member with such code keeps searching its rows, in short time
+slices. It reads all rows once, and then the rows that have changed. Until the first search has
+ended, the member announces the worst `Fit` to its peers, but itself assumes that it can read every
+row. The member then neither receives the leadership nor gives it away on a guess, which it might
+have to take back.
 """
 
 import asyncio
@@ -36,7 +39,7 @@ _SEARCH_PAUSE: Final = 1.0
 
 
 class Fitness:
-    """The `Fit` of this node's code.
+    """Tracks how well this node's code suits the schema and the data (its `Fit`), and tells the peers.
 
     Attributes:
         misfit: What the code cannot read, such as "Shop.orders holds Status.REFUNDED", or "".
@@ -59,30 +62,31 @@ class Fitness:
 
     @property
     def own(self) -> Fit:
-        """The fit as far as it is known."""
+        """The `Fit` of this node's code. Rows that have not been searched yet count as readable."""
         return Fit.UNREADABLE if self.misfit else self._by_schema
 
     def better_voters(self) -> list[bytes]:
-        """Return the bonded voters whose code fits better."""
+        """Return the peer ids of the connected voters whose code suits the schema better than this node's."""
         if (own := self.own) is Fit.EXACT:
             return []
         return [bond.remote for bond in self._voters() if bond.peer_fit < own]
 
     def is_replaceable(self) -> bool:
-        """Return True if some bonded voter could lead, and would not hand the leadership back."""
+        """Return True if some connected voter could lead, and would not transfer the leadership back."""
         return bool(self.replacements())
 
     def replacements(self) -> list[Bond]:
-        """Return the bonds with the voters whose code could lead in the place of this node's.
+        """Return the connections to voters whose code suits the schema well enough to replace this leader.
 
-        A pinned leader may have been chosen because a call needs its code.
+        A pinned leader may have been chosen because a call needs its code, so a replacement for it
+        must have at least as good a `Fit`.
         """
         is_pinned = self._port.core is not None and self._port.core.is_pinned
         worst = self.own if is_pinned else max(self.own, Fit.NEEDS_ADDITION)
         return [bond for bond in self._voters() if bond.peer_fit <= worst]
 
     def is_mixed(self) -> bool:
-        """Return True if the code of some bonded peer fits better or worse."""
+        """Return True if some connected peer's code has a different `Fit` than this node's code."""
         own = self.own
         return any(bond.peer_fit is not own for bond in self._port.bonds)
 
@@ -92,7 +96,10 @@ class Fitness:
         return [bond for voter in voters if (bond := self._port.bonds.get(voter.peer)) is not None]
 
     def poll(self) -> None:
-        """Do `announce`, and let a leader consider handing over to better code or a newer state."""
+        """Announce this node's `Fit`. At the leader, also consider transferring the leadership.
+
+        A transfer is considered if a voter has more suitable code or a more recent applied state.
+        """
         self.announce()
         view = self._port.view
         if (
@@ -103,7 +110,7 @@ class Fitness:
             self._port.on_outranked()
 
     def announce(self) -> None:
-        """Judge the code by the applied state, and tell the peers of a change."""
+        """Rate this node's code against the applied state, and tell peers if its `Fit` or lag changed."""
         self._follow_state()
         is_unchecked = self._search is not None and self._searched is None
         announced = Fit.UNREADABLE if is_unchecked else self.own
@@ -114,7 +121,7 @@ class Fitness:
                 bond.send(CodeFit(announced, is_behind))
 
     def on_read_failed(self, misfit: str) -> None:
-        """Note a value that a command has met before the search did."""
+        """Note that a command met a stored value which this code cannot read, before the search found it."""
         self._follow_state()
         self.misfit = self.misfit or misfit
         self._port.wake()
@@ -175,7 +182,7 @@ class Fitness:
         self.poll()
 
     def stop(self) -> None:
-        """End the search, and release its rows. The next `poll` judges the code again."""
+        """End the search for unreadable rows, and release its rows. The next `poll` rates the code again."""
         if self._timer is not None:
             self._timer.cancel()
         self._spec = self._search = self._searched = self._timer = None
@@ -183,6 +190,6 @@ class Fitness:
 
 
 def run_slice(steps: Iterator[None]) -> bool:
-    """Advance a search for one slice. Return True if it has ended."""
+    """Advance a search of the rows for one time slice of `_SLICE` seconds. Return True if it has ended."""
     deadline = time.perf_counter() + _SLICE
     return not any(time.perf_counter() > deadline for _ in steps)

@@ -7,14 +7,16 @@ peer can apply. That is not enough while a member is down. As with etcd's cluste
 records the lowest version of all members in the log, once it has a bond with each. Learners and observers
 count. `Activation` appends it as a part of the `MachineSpec`, and no leader of this release lowers it.
 
-**It is a permission to write, and not a mode.** The node that builds an entry asks `GroupProtocol.allows`.
-The entry itself says what it means, and a replica never consults the version. Older code ignores the spec,
-so a group can go back to that code until it has used a feature.
+**The version is a permission to write, and not a mode.** The node that builds an entry asks
+`GroupProtocol.allows`. The entry itself says what it means, so a replica never consults the version
+to apply it. Older releases ignore the recorded version, so a group can go back to an older release
+until it has used a new feature.
 
-An older member may thus appear after the spec, by a rollback or by joining. While it is bonded, nothing new
-is allowed. But it may find such entries in the log, so **each new form must make older code stop with an
-error**, as an unknown enum value or kind of change does. The same goes for a snapshot whose state older code
-would serve wrongly.
+A member with an older release may therefore appear after the version was recorded, by a rollback or
+by joining. While that member is connected, no new form of entry is allowed. But the member may find
+such entries in the log, so **each new form must make older code stop with an error**, as an unknown
+enum value or kind of change does. The same rule applies to a snapshot whose state older code would
+serve wrongly.
 """
 
 from collections.abc import Iterable
@@ -26,7 +28,7 @@ from mosaik.replica.port import CorePort
 
 
 class GroupProtocol:
-    """Finds the protocol version that all members support. It only reads the port and the applier."""
+    """Finds the version of mosaik's protocol that all members of the group support. It changes no state."""
 
     def __init__(self, port: CorePort, applier: Applier) -> None:
         self._port = port
@@ -34,16 +36,20 @@ class GroupProtocol:
         self._own = SUPPORTED.highest
 
     def allows(self, version: int) -> bool:
-        """Return True if this node may write an entry that needs a protocol version."""
+        """Return True if this node may write a log entry that needs protocol version ``version``."""
         return version <= min(self._applier.protocol, self.common_to(self._member_bonds()))
 
     @property
     def is_newest(self) -> bool:
-        """True if this node knows no later version than the recorded one."""
+        """True if the log has recorded the newest protocol version this node supports, or a later one."""
         return self._applier.protocol >= self._own
 
     def to_record(self) -> int:
-        """Return the version for the next spec. The caller checks that every member has a bond."""
+        """Return the protocol version to store in the next machine spec.
+
+        The caller must check that every member is connected, because only connected members are
+        consulted.
+        """
         return max(self._applier.protocol, self.common_to(self._member_bonds()))
 
     def common_to(self, bonds: Iterable[Bond]) -> int:

@@ -1,4 +1,6 @@
-"""The index, which suggests the numbers that a key may have. It is local, and decides nothing.
+"""The hash index of the idempotency keys, which suggests the numbers that a key may have in the table.
+
+The index is local to a replica. The table confirms every suggestion, so the index decides nothing.
 
 A key belongs to one of `BUCKETS` byte strings. Each has entries of eight bytes, from the oldest to the
 newest: a tag from the key's hash, and the low bits of the key's number. A secret salt keeps callers from
@@ -24,21 +26,23 @@ _SWEPT_AT_ONCE: Final = 64
 
 
 class BucketRow(Struct, array_like=True, tag=12, gc=False):
-    """A bucket in a checkpoint."""
+    """One bucket of the key index, as a checkpoint stores it."""
 
     number: int
     entries: bytes
 
 
 def new_salt() -> int:
-    """Return a random odd number of 64 bits. A key's local hash is its remainder."""
+    """Return a random odd number of 64 bits. The index hashes a key by taking it modulo this number."""
     return int.from_bytes(os.urandom(8)) | 1 << 63 | 1
 
 
 class KeyIndex:
-    """The index of one table. ``stop`` is the number that the table's next key will get.
+    """Maps each idempotency key to the numbers that it may have in one `KeyTable`.
 
-    ``expired_pages`` tells where the sweep goes on, so that it reaches each bucket despite restarts.
+    In the methods, ``stop`` is the number that the table's next key will get. ``expired_pages`` is
+    how many pages of keys have expired so far. It sets the bucket at which `sweep` continues, so
+    that the sweep reaches every bucket despite restarts.
     """
 
     def __init__(self, salt: int = 0, expired_pages: int = 0) -> None:
@@ -65,7 +69,10 @@ class KeyIndex:
         self._buckets[at] = self._buckets.get(at, b"") + entry
 
     def suggest(self, key: bytes, stop: int) -> list[int]:
-        """Return numbers, the newest first. They include those of all live key entries with this key."""
+        """Return the numbers that ``key`` may have, the newest first.
+
+        Some may be wrong, but none is missing.
+        """
         numbers: list[int] = []
         if not self._buckets:
             return numbers
@@ -80,11 +87,11 @@ class KeyIndex:
         return numbers
 
     def want_sweep(self, pages: int) -> None:
-        """Note that so many pages of keys have expired. Each pays for one call of `sweep`."""
+        """Make one call of `sweep` due for each of the ``pages`` pages of keys that have expired."""
         self.unswept = min(BUCKETS, self.unswept + pages * _SWEPT_AT_ONCE)
 
     def sweep(self, first: int, stop: int) -> None:
-        """Remove the numbers below ``first`` from a few buckets."""
+        """Remove the expired keys, whose numbers are below ``first``, from the next few buckets."""
         buckets = self._buckets
         for _ in range(min(self.unswept, _SWEPT_AT_ONCE)):
             at = self._cursor = (self._cursor + 1) % BUCKETS
@@ -104,7 +111,7 @@ class KeyIndex:
 
 
 def _number_at(bucket: bytes, offset: int, stop: int) -> int:
-    """Return the highest number below ``stop`` that has the low bits of an entry."""
+    """Return the full key number of the bucket's entry at ``offset``, which stores only the low bits."""
     low: int = _ENTRY.unpack_from(bucket, offset)[1]
     return stop - 1 - ((stop - 1 - low) & NUMBER_MASK)
 

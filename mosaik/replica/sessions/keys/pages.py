@@ -15,13 +15,15 @@ FILE_THRESHOLD: Final = 1 << 20
 
 
 class PageStore:
-    """Where a replica keeps its pages. It outlives the tables, and no outcome depends on it.
+    """Where a replica keeps the pages of its idempotency keys: in memory or in a file, within budgets.
+
+    The object outlives each `KeyTable`. No command's outcome depends on it.
 
     Attributes:
         file: The file for new pages, or None. Existing pages stay where they are.
         file_budget: The most bytes of results, if there is a file.
         memory_budget: The most bytes of results in memory, also after the file has refused them.
-        threshold: The bytes of pages from which a table uses the file.
+        threshold: The total bytes of pages above which a table writes new pages to the file.
         garbage: Pages that no table needs. Freeing a day of them at once would stall the event loop.
     """
 
@@ -39,7 +41,11 @@ class PageStore:
 
 
 class PageRow(Struct, array_like=True, gc=False):
-    """A page in a snapshot. In a checkpoint, ``data`` may be its extent in the file."""
+    """One page of the key table, as a snapshot stores it.
+
+    In a checkpoint, ``is_extent`` may be set. ``data`` then says where the page is in the page
+    file.
+    """
 
     first: int
     stop: int
@@ -54,7 +60,8 @@ _Row = TypeVar("_Row", bound=PageRow)
 class Page:
     """The key entries or the results of the keys with the numbers from ``first`` to before ``stop``.
 
-    Tables, captures and checkpoints share a page. Its room in the file is free when the last has let go.
+    Tables, snapshots being written and checkpoints share a page. Its space in the file is freed
+    when the last reference to it is gone.
 
     Attributes:
         last_ms: The log time of its newest key.
@@ -65,7 +72,7 @@ class Page:
     __slots__ = ("_data", "file", "first", "last_ms", "size", "stop")
 
     def __init__(self, row: PageRow, file: PageFile | None) -> None:
-        """Write the row's data to ``file`` if that is possible, or adopt the extent that the row names."""
+        """Write the row's data to ``file`` if possible, or adopt the part of ``file`` that the row names."""
         self.first: Final = row.first
         self.stop: Final = row.stop
         self.last_ms: Final = row.last_ms
@@ -87,7 +94,7 @@ class Page:
         return self._data if self.file is None else self.file.read(self._data)
 
     def to_row(self, row_type: type[_Row], named: PageFile | None) -> _Row:
-        """Return a row with the page's bytes, or with its extent if it is in the file ``named``."""
+        """Return the page as a row: with its bytes, or only its location if it is in the file ``named``."""
         is_extent = named is not None and self.file is named
         data = self._data if is_extent else self.read()
         return row_type(self.first, self.stop, self.last_ms, data, is_extent)

@@ -23,7 +23,10 @@ _MEASURE_INTERVAL: Final = 10.0
 
 
 class ResultBudget:
-    """Sets the ``file_budget`` of each group that may have a page file."""
+    """Divides the disk space for the results of idempotency keys among a node's groups.
+
+    It sets `PageStore.file_budget` for each group that may have a page file.
+    """
 
     def __init__(self) -> None:
         self._data_dir = Path()
@@ -42,7 +45,7 @@ class ResultBudget:
         self._divide()
 
     def update(self, store: PageStore, used: int) -> None:
-        """Note the bytes of a group's results. It is quick while those stay the same."""
+        """Note that a group's results take ``used`` bytes, and divide the space again if that has changed."""
         if self._used[store] == used:
             return
         self._used[store] = used

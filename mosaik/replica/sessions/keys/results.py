@@ -20,17 +20,18 @@ _decode: Final = msgpack.Decoder(list[bytes]).decode
 
 
 class ResultPageRow(PageRow, tag=11):
-    """One zstd frame, with a MessagePack array of encoded results."""
+    """A page of results: one zstd frame that contains a MessagePack array of encoded results."""
 
 
 class Results:
-    """The results of one table, by the numbers of their keys.
+    """The results of the commands with idempotency keys in one table, by the numbers of their keys.
 
     Attributes:
         pages: The closed pages in ascending order. There may be gaps.
         size: Their bytes.
         open: The results of the newest keys, up to the number before ``stop``.
-        dropped_ms: The log time of the newest result that a budget has cost, or -1.
+        dropped_ms: The log time of the newest result that was dropped to stay within a budget, or
+            -1.
     """
 
     def __init__(self, store: PageStore) -> None:
@@ -75,7 +76,7 @@ class Results:
         self.stop += 1
 
     def close(self) -> ResultPageRow:
-        """Take the open results, for `add_page`."""
+        """Compress the results that are in no page yet into a row, from which the caller makes a page."""
         frame = zstandard.compress(msgpack.encode(self.open), level=1)
         data = memoryview(frame).tobytes()  # The frame has room for results that do not compress.
         row = ResultPageRow(self.stop - len(self.open), self.stop, self._last_ms, data)
@@ -89,12 +90,15 @@ class Results:
 
     @property
     def exceeds_budget(self) -> bool:
-        """True if a page must go. The newest stays, however large it is."""
+        """True if a page must be dropped to stay within a budget.
+
+        The newest page stays, however large it is.
+        """
         is_over = self.size > self._store.budget or self._size_in_memory > self._store.memory_budget
         return is_over and self._victim() < len(self.pages) - 1
 
     def fit_budgets(self) -> None:
-        """Drop the oldest pages that exceed a budget, or a part of them if they are many."""
+        """Drop the oldest pages until the budgets are met, but only a limited number of pages per call."""
         for _ in range(_DROPPED_AT_ONCE):
             if not self.exceeds_budget:
                 return

@@ -31,7 +31,7 @@ _Name = TypeVar("_Name")
 
 
 class Limit(Enum):
-    """What may be full. Its value is its share of ``max_idempotency_keys``, as a fraction."""
+    """A limit on idempotency keys. Its value is its share of ``max_idempotency_keys``, as a fraction."""
 
     SCOPE = (3, 10)
     CREDENTIAL = (2, 3)
@@ -50,7 +50,7 @@ class Limit(Enum):
 
 
 class Slice(Struct, array_like=True, gc=False):
-    """The counts of the keys from ``first_ms`` to ``last_ms``. Only the newest slice changes.
+    """The counts of the keys first used from log time ``first_ms`` to ``last_ms``. Only the newest changes.
 
     In a group that was converted from an earlier format, ``keys`` includes some that count against no share.
     """
@@ -64,7 +64,14 @@ class Slice(Struct, array_like=True, gc=False):
 
 
 class Fullest(NamedTuple):
-    """The most keys in one scope, without a scope in one credential, and in one credential, and its name."""
+    """How many idempotency keys the largest users have, for the status.
+
+    Attributes:
+        scope: The most keys in one scope.
+        unscoped: The most keys without a scope that one credential has.
+        credential: The most keys that one credential has.
+        caller: The name of that credential.
+    """
 
     scope: int
     unscoped: int
@@ -73,7 +80,10 @@ class Fullest(NamedTuple):
 
 
 class Shares:
-    """The counts of one table. Keys from before the log time ``oldest`` have expired."""
+    """Counts one table's idempotency keys by scope and by credential, to enforce each `Limit`.
+
+    In the methods, ``oldest`` is the log time before which keys have expired.
+    """
 
     def __init__(self, slices: list[Slice]) -> None:
         self.slices: Final = slices

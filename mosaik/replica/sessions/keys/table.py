@@ -53,9 +53,10 @@ _NEVER: Final = 1 << 64
 
 
 class FirstUse(NamedTuple):
-    """A decoded key entry. ``hashes`` is from `scoped_key`. ``number`` counts the table's keys.
+    """The first use of an idempotency key, decoded from its entry in a key page.
 
-    ``stand_in`` replaces a result that is gone, and tells whether the command was rejected.
+    ``hashes`` is from `scoped_key`, and ``number`` is the key's position in the table. ``stand_in``
+    replaces the command's result once that is gone, and tells whether the command was rejected.
     """
 
     hashes: bytes
@@ -66,13 +67,13 @@ class FirstUse(NamedTuple):
 
 
 class KeyUsage(NamedTuple):
-    """What the status says about a table."""
+    """What the status reports about a group's idempotency keys and the space that their results take."""
 
     keys: int
     fullest: Fullest
     result_bytes: int
     result_budget: int
-    #: True while a key is remembered whose result a budget has cost.
+    #: True while a key is remembered whose result was dropped to stay within a budget.
     has_dropped_results: bool
 
 
@@ -104,7 +105,7 @@ KeyRow = _HeadRow | _KeyPageRow | ResultPageRow | BucketRow | _TailRow
 
 
 def size_of_key_row(row: KeyRow) -> int:
-    """Return the approximate bytes of a row. Those that a table has only once count as empty."""
+    """Return the approximate bytes of a row. A table's single head and tail rows count as empty."""
     if isinstance(row, PageRow):
         return len(row.data)
     return len(row.entries) if isinstance(row, BucketRow) else 0
@@ -151,7 +152,7 @@ class KeyTable:
         return None
 
     def exceeded(self, caller: str, scope: bytes, time_ms: int) -> Limit | None:
-        """Return the limit that refuses a new key, or None."""
+        """Return the limit that one more key of this caller and scope would exceed, or None."""
         return self._shares.exceeded(caller, scope, self._oldest(time_ms), self.limits)
 
     def add(
@@ -192,7 +193,10 @@ class KeyTable:
     # -- results, pages and counts for the status: no outcome depends on them -----------------------
 
     def result(self, use: FirstUse) -> bytes:
-        """Return the encoded result of a first use, or its stand-in. It raises as `find` does."""
+        """Return the encoded result of a key's first use, or its stand-in.
+
+        A corrupt page raises `UnreadablePage`.
+        """
         return self._results.get(use.number) or use.stand_in
 
     def purge(self) -> None:
@@ -253,7 +257,10 @@ class KeyTable:
     # -- freeing what has expired -------------------------------------------------------------------
 
     def tidy(self, time_ms: int) -> bool:
-        """Free some of what is not needed after an entry of this time. Return True if more is left."""
+        """Free some expired keys and unused pages, as of log time ``time_ms``.
+
+        Return True if more are left.
+        """
         garbage, index, results = self._store.garbage, self._index, self._results
         if time_ms > self.expires_after:
             self._expire(self._oldest(time_ms))
@@ -267,7 +274,7 @@ class KeyTable:
         return bool(garbage or index.unswept)
 
     def discard(self) -> None:
-        """Leave the pages to the `tidy` of the table that replaces this one."""
+        """Mark all pages as garbage, which `tidy` of the table that replaces this one frees gradually."""
         self._store.garbage.extend(chain(self._pages, self._results.pages))
 
     def _expire(self, oldest: int) -> None:
@@ -309,9 +316,11 @@ class KeyTable:
         return twin
 
     def rows(self, pins: list[object] | None = None) -> Iterator[KeyRow]:
-        """Return the rows of a `copy`. Iterating reads one page at a time, and any thread may do it.
+        """Return the table as rows for a snapshot. Call it on a `copy`; any thread may then iterate the rows.
 
-        With ``pins``, the rows are those of a checkpoint, whose pages stay in the file while the pins exist.
+        Iterating reads one page at a time. With ``pins``, the rows are for a checkpoint, and only
+        name the pages that are in the file. The pages are added to ``pins``, and stay in the file
+        while that list refers to them.
         """
         if self._first == self._stop:
             return iter(())
@@ -398,10 +407,11 @@ class KeyTable:
 
 
 class KeysAhead(KeyTable):
-    """The keys at the tip of a `Machine`'s leader: the applied ones, and those of the entries after them.
+    """The idempotency keys as a `Machine`'s leader sees them: applied keys, and keys of unapplied entries.
 
-    It reads the applied table, which goes on changing, and holds only counts and the keys that this lacks.
-    It has no results, because callers get those from the applied table.
+    It reads the applied table, which goes on changing, and itself stores only the counts and the
+    keys that the applied table lacks. It has no results, because callers get those from the applied
+    table.
     """
 
     def __init__(self, applied: KeyTable) -> None:

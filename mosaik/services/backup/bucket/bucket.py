@@ -131,7 +131,10 @@ class Bucket:
                 pass
 
     async def read(self, stored: BackupObject) -> AsyncGenerator[Content, None]:
-        """Yield the verified parts of an object. It is known to be complete only after the last one."""
+        """Yield the verified parts of an object.
+
+        The object is known to be complete only after its last part.
+        """
         keys = self.keys_of(stored.chain)
         decoder = BackupDecoder(stored.name) if stored.is_base else RunDecoder()
         check = _NameCheck(stored, keys)

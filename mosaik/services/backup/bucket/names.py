@@ -25,7 +25,7 @@ class Chain(NamedTuple):
 
     Attributes:
         group: The first 16 hex digits of the group id.
-        family: Its last 16, which depend only on the group key and the machine.
+        family: The last 16 hex digits of the group id, which depend only on the group key and the machine.
         cluster: The first 16 of the cluster id.
         key: The id of the encryption key, or ``""``.
     """

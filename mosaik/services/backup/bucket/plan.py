@@ -1,7 +1,7 @@
 """Choose the objects from which to restore a point, or refuse the point. No I/O.
 
-A restore is exact or refused. It never chooses among clusters, since the latest may be somebody's test.
-And it never ends before the point, as it would at a gap.
+A restore is exact or refused. It never chooses among clusters, since the latest may be a copy that was
+restored for a test. And it never ends before the point, as it would at a gap.
 """
 
 from collections.abc import Collection, Sequence

@@ -36,10 +36,10 @@ _MAX_FRAME: Final = MAX_ENTRY_SIZE + 4 * _FRAME_SIZE
 
 
 class RunHeader(msgspec.Struct, frozen=True, array_like=True):
-    """The log that a run is of, and what a restore needs to know besides its entries.
+    """The header of a run of entries in a backup: which log it is from, and what else a restore needs.
 
-    The generations of the group key below ``key_floor`` are retired. ``log_format`` is that of `HardState`.
-    `mosaik.storage.backup.clock_offset` explains ``clock_offset_ms``.
+    The generations of the group key below ``key_floor`` are retired. ``log_format`` is the same number as
+    in `HardState`. `mosaik.storage.backup.clock_offset` explains ``clock_offset_ms``.
     """
 
     group: bytes

@@ -8,15 +8,17 @@ from mosaik.services.backup.bucket.names import BackupObject, Chain
 
 
 class Listing:
-    """The objects of a group, from the view of the member that writes to ``chain``. It never changes.
+    """An immutable list of a group's objects in the continuous backup.
+
+    The objects are classified from the view of the member that writes to ``chain``.
 
     Attributes:
         corrupt: The objects that have failed their verification. Nothing relies on them.
-        own: The rest of ``chain``.
+        own: The objects of ``chain`` that are not corrupt.
         other_keys: This cluster's chains under other encryption keys.
         foreign: The chains of other clusters and of other group ids. This member never deletes them.
-        other_clusters: The ids of those clusters.
-        other_groups: Those group ids, as from before a rebind.
+        other_clusters: The ids of the other clusters.
+        other_groups: The other group ids, such as the group's id before a rebind.
         last_index: The highest index in this cluster's objects, under any key, or 0.
     """
 

@@ -28,7 +28,11 @@ class Schedule(NamedTuple):
 
     @classmethod
     def of(cls, settings: BackupSection) -> Self:
-        """Return a minute, an hour and a day for the default settings, and less for shorter ones."""
+        """Return the backup's timings for these settings.
+
+        The derived periods are a minute, an hour and a day by default. They are shorter if ``interval`` or
+        ``retention`` is short.
+        """
         interval, retention = settings.interval, settings.retention
         base = min(86_400.0, retention / 4)
         return cls(
@@ -42,7 +46,7 @@ def until_next_tick(now: float, period: float) -> float:
 
 
 class LogFacts(NamedTuple):
-    """What the plan depends on besides the listing.
+    """The facts about the log from which, with the backup's listing, the next uploads are planned.
 
     Attributes:
         now_ms: The log time.
@@ -50,7 +54,7 @@ class LogFacts(NamedTuple):
         entry_size: The mean bytes of an entry, as far as this member has seen.
         snapshot: This member's newest snapshot.
         purge_index: The index of the latest purge, or 0.
-        erase_index: That of the latest purge that includes the backups, or 0.
+        erase_index: The index of the latest purge that includes the backups, or 0.
         plain_interval: The bytes of log between two snapshots if the log had no weight, or 0 if it has none.
     """
 

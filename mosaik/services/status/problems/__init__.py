@@ -1,6 +1,6 @@
 """The problems that the status reports: what is wrong, in a sentence, and what the operator should do.
 
-Each feature has one file with its texts and its checks. Those of the backup are in
+Each feature has one file with its texts and its checks. The problems of the backup are in
 `mosaik.services.backup.problems`. `catalog` lists them all, and `diagnosis` runs the checks. It also has
 those that hide others or need several features, such as that of the quorum.
 

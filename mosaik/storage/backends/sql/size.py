@@ -1,7 +1,8 @@
 """The size of a store on a server, from a bounded number of rows.
 
 The server knows only the size of a table, which many stores share. A sum over all rows would hold up the
-store's one connection, and with a long log run into its timeout. Likewise, a call reads only a few logs.
+store's one connection, and with a long log run into its timeout. For the same reason, a call reads only a
+few logs.
 """
 
 from collections.abc import Callable, Sequence

@@ -116,7 +116,10 @@ def require_database(database: Path, url: str) -> None:
 
 
 def _has_dropped_frames(wal: Path, valid_frames: int) -> bool:
-    """Return whether the header is corrupt, or a frame after the valid ones has its salts."""
+    """Return True if the write-ahead log has frames that SQLite would silently drop.
+
+    That is the case if its header is corrupt, or if a frame after the valid frames has the header's salts.
+    """
     size = _file_size(wal)
     if size <= _HEADER.size + _FRAME.size:
         return False

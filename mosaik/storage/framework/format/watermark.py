@@ -275,7 +275,10 @@ class Watermark:
         self.header = header
 
     def rewrite(self) -> None:
-        """Replace the file at `path` with one that has all marks. Later flushes do not reach it."""
+        """Replace the watermark file at `path` with a new file that has all marks.
+
+        Later flushes of this object do not reach the new file.
+        """
         draft = self.path.with_name(f"{self.path.name}.draft")
         with closing(self.create(draft, self.header)) as new:
             new._pending = self._marks | self._pending
@@ -344,7 +347,7 @@ def _read_all(descriptor: int, path: Path) -> bytes:
 
 
 def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
-    """Read a pair, whose value is that of its newer valid slot.
+    """Read a pair of slots. The pair's value is the value of its newer valid slot.
 
     A pair with one invalid and one blank slot was torn at its first write, so it counts as free.
     """

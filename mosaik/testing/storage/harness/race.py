@@ -43,7 +43,10 @@ _REMEDY: Final = (
 
 
 def declares_conditional(context: RuleContext) -> bool:
-    """Return True if mosaik relies on the store's conditional writes. One with a path has a lock."""
+    """Return True if mosaik relies on the store's conditional writes to exclude a second writer.
+
+    For a store with a path, mosaik relies on a file lock instead.
+    """
     store = instance_for(context.backend.url(context.directory), context.directory)
     return store is not None and is_conditional(store) and store.durable and not path_of(store)
 

@@ -14,7 +14,10 @@ _RETRY_DELAY: Final = 0.1
 
 
 class Alarm:
-    """Proposes due commands, one batch at a time. Its deadlines also wake a quiescent group."""
+    """Proposes the commands that fire due timers or start due tasks, one batch at a time.
+
+    Its deadlines also wake a group that has gone quiet while idle.
+    """
 
     def __init__(self, turns: Turns, propose: Propose) -> None:
         self._turns = turns
@@ -30,7 +33,11 @@ class Alarm:
         return self._round is not None and not self._round.done()
 
     def poll(self, cause: object, delay_ms: int, now: float, commands: Iterable[object]) -> None:
-        """Propose ``commands`` if they are due, or else ask for a turn of the driver at their due time."""
+        """Propose ``commands`` if they are due, or else have the driver run again in ``delay_ms``.
+
+        ``cause`` identifies the due timer or task, so that proposals for the same cause are spaced
+        out.
+        """
         if self.is_ringing:
             return
         at = now + delay_ms / 1000

@@ -31,7 +31,10 @@ class Fairness:
         self.seconds[session] = self.seconds.get(session, 0.0) + seconds
 
     def must_defer(self, session: int) -> bool:
-        """Return True if a session has used up its time while others wait, and reset its time."""
+        """Return True if a session's slow commands have used up their time while other callers wait.
+
+        A session that has used up its time starts again from zero, whether or not others wait.
+        """
         if self.seconds.get(session, 0.0) < _TURN:
             return False
         del self.seconds[session]

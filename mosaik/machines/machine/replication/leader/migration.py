@@ -21,9 +21,10 @@ from mosaik.replica.apply.applier import Applier
 
 
 class Migration:
-    """The migration of the applied state to an encoded `MachineSpec`.
+    """Runs the migration of a copy of the applied state to a new, encoded `MachineSpec`.
 
-    Once it `has_run`, it has an `error` or the `entries` that remain to be appended.
+    Once `has_run` is True, either `error` is set, or `entries` has the log entries that remain to
+    be appended.
     """
 
     def __init__(
@@ -52,7 +53,7 @@ class Migration:
         self.has_run = False
 
     def run(self) -> None:
-        """Call the hooks. It blocks, and does not raise."""
+        """Run `on_new_cluster` and `migrate` as needed. This blocks, and stores any exception in `error`."""
         try:
             spec = machine_spec_codec.decode(self._spec)
             parts = self._isolation.run(
@@ -68,5 +69,5 @@ class Migration:
         self.has_run = True
 
     def cancel(self) -> None:
-        """End `run` at its next access to a row."""
+        """Make a running migration fail at its next access to a row."""
         self._budget.exhaust()

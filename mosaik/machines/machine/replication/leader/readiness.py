@@ -17,7 +17,10 @@ from mosaik.replica.port import CorePort
 
 
 class Readiness:
-    """Runs the `RowCheck` for the next schema on the event loop, in slices as short as a sweep's."""
+    """Tells when the leader may put a new schema in force, and checks the stored rows against that schema.
+
+    The check runs on the event loop in short time slices, so that commands continue meanwhile.
+    """
 
     def __init__(self, port: CorePort, runner: Runner, applier: Applier) -> None:
         self._port = port
@@ -33,7 +36,10 @@ class Readiness:
         return None if self._next_slice else self._check
 
     def prepare_for(self, spec: MachineSpec) -> Obstacle | None:
-        """Start or continue the work before a new machine spec, and return what still blocks it, if any."""
+        """Start or continue the work that must precede the machine spec `spec`.
+
+        Return what the spec is still waiting for, or None if the leader may propose it.
+        """
         runner = self._runner
         if sweep := awaited_sweep(runner.definition, runner.rows, runner.spec, spec):
             self.cancel()
@@ -51,7 +57,7 @@ class Readiness:
         return Obstacle("the leader is checking the rows") if self._next_slice else None
 
     def cancel(self) -> None:
-        """Discard the check, and with it a fork of the rows."""
+        """Discard the check of the rows, which also frees its copy of the rows."""
         if self._next_slice is not None:
             self._next_slice.cancel()
         self._check = self._next_slice = None

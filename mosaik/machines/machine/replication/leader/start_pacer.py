@@ -13,7 +13,11 @@ _MAX_AWAKE: Final = 64
 
 
 class StartPacer:
-    """Keeps heartbeats and commands going while many functions compute before their first ``await``."""
+    """Spreads the starts of tasks over iterations of the event loop.
+
+    Heartbeats and commands then continue even if many task functions compute before their first
+    ``await``.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()

@@ -32,7 +32,10 @@ _OWNERS: Final = {TIMER_TRACES: (TIMERS, TIMERS), TASK_TRACES: (STATES, CALLS)}
 
 
 class Cause(NamedTuple):
-    """A trace context, and the number of timers and tasks that lie between the request and it."""
+    """The trace context in which a timer or task was created.
+
+    `depth` is the number of timers and tasks between the original request and this context.
+    """
 
     context: bytes = b""
     depth: int = 0
@@ -55,9 +58,12 @@ def stored_cause(rows: Rows, name: str, sort_key: object) -> Cause:
 def trace_changes(
     rows: Rows, name: str, applied: Sequence[Change], cause_of: Callable[[str], Cause]
 ) -> list[Change]:
-    """Return the changes to a collection of trace contexts, given a command's changes to its owners.
+    """Return the row changes that keep the stored trace contexts in step with the timers or tasks.
 
-    ``cause_of`` gets the key of a new timer, or the id of a new task.
+    `name` is the collection of trace contexts, and `applied` has the changes that a command has
+    made.
+
+    ``cause_of`` returns the trace context for the key of a new timer, or for the id of a new task.
     """
     owners, watched = _OWNERS[name]
     sort_keys = {it[2]: None for it in applied if it[0] in (PUT, DELETE) and it[1] == watched}

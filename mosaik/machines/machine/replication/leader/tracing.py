@@ -119,7 +119,7 @@ def _send(rows: Rows, cause: Cause, id: str) -> Cause:
 
 
 def start_traced(execution: Execution, table: TraceTable, rows: Rows) -> None:
-    """Start a run, in the trace of its task if that has one."""
+    """Start a run of a task. If the task was enqueued within a trace, give the run a span in that trace."""
     task = execution.task
     if not (parent := stored_cause(rows, TASK_TRACES, task.position).context):
         execution.start()

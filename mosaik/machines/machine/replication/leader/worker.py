@@ -7,12 +7,14 @@ the runs of earlier leaders, and to start due tasks. For each run of its own ter
 calls the task's function, and then proposes the outcome until the run has left the rows. Every applied entry
 and every due time wakes it, so nothing polls.
 
-A *lease* is an expiry time in the rows, before which later leaders leave the runs of a term alone. It lets a
-run go on after this node has stopped leading. Nothing wakes the worker of a follower, so it compares its runs
-with the rows whenever it renews the lease. If it is cut off, it cancels them before a leader repeats them.
+A *lease* is an expiry time in the rows, before which later leaders leave the runs of a term alone.
+The lease lets a run go on after this node has stopped leading. Nothing wakes the worker of a
+follower, so that worker compares its runs with the rows whenever it renews the lease. If the node
+is cut off from the group, the worker cancels its runs before a leader repeats them.
 
-A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node,
-and the status names it. `mosaik.replica.task_drain` has the wait before a stop or a transfer.
+A function may outlive its run, because a thread cannot be stopped. The function then still counts
+against its task's `concurrency` on this node, and the status names it. `mosaik.replica.task_drain`
+has the wait before a stop or a transfer.
 """
 
 import asyncio
@@ -108,9 +110,10 @@ class _Run:
 
 @dataclass(slots=True)
 class _Lull:
-    """Caches that no task can start before `due_ms`, as long as the tasks' `change_stamp` is unchanged.
+    """The cached finding that no task can start before `due_ms`, unless the tasks' `change_stamp` changes.
 
-    That was last checked at this applied `index`, with the next turn set for `timer_at`.
+    The finding was last confirmed at the applied `index`, when the driver's next turn was set for
+    `timer_at`.
     """
 
     stamp: object
@@ -161,7 +164,7 @@ class TaskWorker:
         self._is_idle: Final = asyncio.Event()
 
     def follow_leadership(self) -> None:
-        """Cancel the runs without a lease if this node's term as the leader has ended."""
+        """If this node's term as leader has ended, cancel its running tasks, except those with a lease."""
         port = self._port
         leadership = port.leadership if port.view is not None and port.view.is_leader else None
         if leadership != self._leadership:
@@ -191,7 +194,10 @@ class TaskWorker:
             self._pool = None
 
     def poll(self, core: Consensus) -> None:
-        """At the leader, start and stop functions, and propose what is due. The state must be readable."""
+        """At the leader, start and stop task functions to match the applied rows, and propose the due starts.
+
+        The applied state must be readable.
+        """
         if self._is_in_lull(core):
             return
         runner, applier, leadership = self._runner, self._applier, self._leadership
@@ -214,9 +220,10 @@ class TaskWorker:
             self._start_due(store, core)
 
     def _hand_over_kept_commands(self, store: TaskStore) -> None:
-        """End each run whose returned command is already stored, so that a restart does not wait for it.
+        """Hand over each running task whose returned command is stored but not applied.
 
-        That command may be waiting for this very restart.
+        A restart must not wait for such a task, because its command may be waiting for that very
+        restart.
         """
         for id, run in self._runs.items():
             task = store.find(id) if isinstance(run.outcome, FinishRun) else None
@@ -242,7 +249,11 @@ class TaskWorker:
         return True
 
     def _adopt(self, store: TaskStore, core: Consensus) -> bool:
-        """Propose to end earlier leaders' runs and to update the periods. Return True if none is needed."""
+        """Take over the tasks at the start of a term. Return True if nothing is left to do for that.
+
+        Otherwise propose to end the runs of earlier leaders, and to update the schedules of
+        periodic tasks.
+        """
         term = core.view.term
         periods = changed_periods(store, self._runner.definition.periods(self._runner.spec))
         time_ms = core.log_time(self._loop.time())
@@ -297,10 +308,11 @@ class TaskWorker:
         return ExtendLease(term, round(seconds * 1000))
 
     def _delayed_leases(self, store: TaskStore, term: int) -> list[int]:
-        """Return the earlier terms whose leases a new leader extends, so that `_adopt` spares their runs.
+        """Return the earlier terms whose task leases a new leader extends, so that their runs are not ended.
 
-        Normally these are the terms of the leased runs on this node. A member cannot renew its lease while it
-        purges its files. So while a connected member does that, every earlier term's lease is extended.
+        Normally these are the terms of the leased runs on this node. A member cannot renew its
+        lease while it purges its files. So while a connected member does that, every earlier term's
+        lease is extended.
         """
         port, holder = self._port, self._applier.sessions.purge.holder
         if holder is not None and port.bonds.contains_peer(holder.peer):
@@ -324,7 +336,7 @@ class TaskWorker:
                 await asyncio.sleep(_RENEWAL_INTERVAL)
 
     def _follow_leased_runs(self) -> None:
-        """Forget the runs that the rows no longer have, and stop those that are being cancelled.
+        """Drop this node's task runs that have ended in the rows, and stop those that are being cancelled.
 
         Call it only directly after a lease renewal. At other times, the rows may be older than the runs.
         """
@@ -339,9 +351,11 @@ class TaskWorker:
         self._on_leased_runs_changed()
 
     def _check_quorum(self, misses: int) -> None:
-        """Forget the leased runs once this node has been cut off for a while, and else check again later.
+        """Cancel this node's leased task runs once it has been without a quorum for a while.
 
-        Failed renewals would not show that. They also fail while a member rewrites its files for a purge.
+        Otherwise check again later. `misses` counts the checks in a row that found no quorum.
+        Failed lease renewals would not prove a partition, because they also fail while a member
+        rewrites its files for a purge.
         """
         port = self._port
         is_cut_off = port.view is not None and not port.is_quorum(lambda _: True)
@@ -376,7 +390,7 @@ class TaskWorker:
         port.isolation.run(start_traced, execution, port.traces, self._runner.rows)
 
     async def _admit(self, id: str) -> None:
-        """Wait until a run may call its function. Its timeout counts from then."""
+        """Wait until the task `id` may call its function, and then start the task's timeout."""
         await self._pacer.wait_for_turn()
         run = self._runs[id]
         run.has_begun = True
@@ -390,7 +404,7 @@ class TaskWorker:
 
     @asynccontextmanager
     async def _waiting_for_purge(self, run: _Run) -> AsyncGenerator[int]:
-        """Record that a run waits for a purge, and yield the log index after which that purge must begin.
+        """Log that a task waits for a purge, and yield the log index after which that purge must begin.
 
         A rerun reuses the previous run's index unless data has changed since. This implements `PurgeWait`.
         """
@@ -484,7 +498,7 @@ class TaskWorker:
         self._submit(run)
 
     def _submit(self, run: _Run) -> None:
-        """Propose a run's outcome, and repeat that with backoff until the run has left the rows."""
+        """Propose a task run's outcome, and repeat it with backoff until the rows show the run ended."""
 
         def repeat_later() -> None:
             if self._is_current(run):
