@@ -3,7 +3,7 @@
 #   deploy/kubernetes/downgrade.sh orders:2 orders:1
 # Each new pod first runs `mosaik storage downgrade` in an init container. That is a copy of the node's
 # container, so it has the member's settings, secrets and volume. One patch makes both changes, so that
-# no node of 0.15 starts on a store that was converted back. docs/how-to/runbook.md has the other steps.
+# no node of 0.15 starts on a store that was converted back. docs/how-to/upgrade-mosaik.md has the other steps.
 set -eu
 new=${1:?name the image with mosaik 0.15, and then the one with 0.14}
 old=${2:?also name the image with mosaik 0.14}

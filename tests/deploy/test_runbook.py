@@ -1,4 +1,4 @@
-"""The commands of the runbook, on nodes that are configured and started as deploy/systemd says.
+"""The commands of the runbook and its guides, on nodes that run as deploy/systemd says.
 
 Each test unpacks all console blocks of its sections, so a new block fails it until it is run too.
 `Site.follow` stands in for `sudo` and `systemctl`, and passes every other command to a shell.
@@ -21,21 +21,13 @@ import pytest
 from mosaik import GroupKey
 from tests.deploy.hosts import DEPLOY, Host, machines, wait_for
 from tests.deploy.journal import WRITERS
-from tests.docs.pages import DOCS
+from tests.docs.pages import procedure
 
 pytestmark = pytest.mark.slow
 
 USER: Final = 990
 DIRECTORY: Final = "/etc/mosaik"
 STATE: Final = "/var/lib/mosaik"
-
-
-def blocks(heading: str) -> list[list[str]]:
-    """Return the commands of each console block in a section of the runbook."""
-    page = "".join((DOCS / it).read_text() for it in ("how-to/runbook.md", "reference/problems.md"))
-    section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    found: list[str] = re.findall(r"```console\n(.*?)```", section, re.DOTALL)
-    return [[line.removeprefix("$ ") for line in block.splitlines()] for block in found]
 
 
 class Site:
@@ -96,7 +88,7 @@ class Site:
         return host.run(["mosaik", *arguments], self._environment(host), directory=DIRECTORY)
 
     def check(self, host: Host) -> str:
-        (check,) = blocks("Check the cluster")
+        (check,) = procedure("Check the cluster")
         return self.follow(host, check)
 
     def leader(self, table: str) -> Host:
@@ -147,8 +139,8 @@ def site(tmp_path: Path) -> Generator[Site]:
 
 
 def test_node_is_replaced_and_cluster_upgraded_with_no_failed_request(site: Site) -> None:
-    stop_old, remove, start_new = blocks("Replace a node")
-    stop, start, activate = blocks("Upgrade")
+    stop_old, remove, start_new = procedure("Replace a node")
+    stop, start, activate = procedure("Upgrade")
     site.start(*site.nodes)
     table = site.check(site.nodes[0])
 
@@ -175,7 +167,7 @@ def test_node_is_replaced_and_cluster_upgraded_with_no_failed_request(site: Site
 
 
 def test_diverged_member_is_reset_with_no_failed_request(site: Site) -> None:
-    (reset,) = blocks("A member has diverged")
+    (reset,) = procedure("A member has diverged")
     site.start(*site.nodes)
     leader = site.leader(site.check(site.nodes[0]))
     with site.load():
@@ -196,7 +188,7 @@ def test_diverged_member_is_reset_with_no_failed_request(site: Site) -> None:
 
 
 def test_timer_that_kills_each_leader_is_found_and_cancelled_in_safe_mode(site: Site) -> None:
-    enter, look, cancel, leave = blocks("A timer or migration kills the leader")
+    enter, look, cancel, leave = procedure("A timer or migration kills the leader")
     first = site.nodes[0]
     for host in site.nodes:
         site.install(host, "fuses:Fuses")
@@ -218,9 +210,10 @@ def test_timer_that_kills_each_leader_is_found_and_cancelled_in_safe_mode(site: 
 
 
 def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site: Site) -> None:
-    (back_up,) = blocks("Back up")
-    look, plan, apply, start_new = blocks("Lost quorum")
-    set_aside, restore, start_other = blocks("Restore")
+    (back_up,) = procedure("Back up")
+    (look,) = procedure("Recover from quorum loss")
+    plan, apply, start_new = procedure("Force a new cluster")
+    set_aside, restore, start_other = procedure("Restore under systemd")
     site.start(*site.nodes)
     survivor = site.leader(site.check(site.nodes[0]))
     others = [host for host in site.nodes if host is not survivor]
@@ -256,7 +249,7 @@ def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site
 
 
 def test_cluster_returns_to_the_state_before_a_bad_release(site: Site) -> None:
-    save, find, preview, set_aside, restore, start_other = blocks(
+    save, find, preview, set_aside, restore, start_other = procedure(
         "A bad release has damaged the data"
     )
     first = site.nodes[0]
@@ -289,9 +282,9 @@ def test_cluster_returns_to_the_state_before_a_bad_release(site: Site) -> None:
 
 
 def test_node_of_a_second_cluster_is_reported_and_rejoins(site: Site) -> None:
-    set_aside, start = blocks("Split cluster")
-    (back_up,) = blocks("Back up")
-    stop, restore, _ = blocks("Restore")
+    set_aside, start = procedure("Split cluster")
+    (back_up,) = procedure("Back up")
+    stop, restore, _ = procedure("Restore under systemd")
     kept, _, stray = site.nodes
     site.start(*site.nodes)
     site.check(kept)
@@ -310,9 +303,9 @@ def test_node_of_a_second_cluster_is_reported_and_rejoins(site: Site) -> None:
 
 
 def test_leaked_key_is_replaced_and_an_earlier_backup_is_restored(site: Site) -> None:
-    begin, install, status, finish = blocks("A key has leaked")
-    (back_up,) = blocks("Back up")
-    set_aside, restore, start_other = blocks("Restore")
+    begin, install, status, finish = procedure("A key has leaked")
+    (back_up,) = procedure("Back up")
+    set_aside, restore, start_other = procedure("Restore under systemd")
     first, thief = site.nodes[0], site.spare
 
     def install_everywhere() -> None:
@@ -353,7 +346,7 @@ def test_leaked_key_is_replaced_and_an_earlier_backup_is_restored(site: Site) ->
 
 
 def test_node_with_a_full_disk_continues_once_the_reserve_is_deleted(site: Site) -> None:
-    prepare, free = blocks("Full disk")
+    prepare, free = procedure("Full disk")
     host = site.nodes[0]
     volume = host.path(STATE)
     volume.mkdir()

@@ -19,6 +19,7 @@ __all__ = [
     "commands",
     "files",
     "is_file_block",
+    "procedure",
     "python_blocks",
     "section_commands",
 ]
@@ -26,7 +27,11 @@ __all__ = [
 ROOT: Final = Path(__file__).resolve().parents[2]
 README: Final = ROOT / "README.md"
 DOCS: Final = ROOT / "docs"
-PAGES: Final = [README, ROOT / "CONTRIBUTING.md", *sorted([*DOCS.rglob("*.md"), *ROOT.glob("design/*.md")])]
+PAGES: Final = [
+    README,
+    ROOT / "CONTRIBUTING.md",
+    *sorted([*DOCS.rglob("*.md"), *ROOT.glob("design/*.md")]),
+]
 STORE_PAGE: Final = DOCS / "how-to" / "write-a-store.md"
 
 _CAPTION: Final = r"^\*\*`([^`]+)`\*\*(?:, continued)?$"
@@ -61,6 +66,14 @@ def section_commands(page: Path, heading: str) -> list[list[str]]:
     """Return the commands of each console block between a heading and the next, of any level."""
     _, rest = page.read_text().split(f"## {heading}\n")
     return _commands(rest.partition("\n##")[0])
+
+
+def procedure(heading: str) -> list[list[str]]:
+    """Return the commands of a section of the runbook, or of a page to which the runbook leads."""
+    guides = [DOCS / "how-to" / f"{name}.md" for name in ("runbook", "recover", "upgrade-mosaik")]
+    pages = [*guides, DOCS / "reference" / "problems.md"]
+    (page,) = [page for page in pages if f"## {heading}\n" in page.read_text()]
+    return section_commands(page, heading)
 
 
 def _commands(text: str) -> list[list[str]]:

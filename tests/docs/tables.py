@@ -1,15 +1,42 @@
-"""Write the tables of the simulator and the conformance kit into their pages. `make docs` runs this."""
+"""Write the generated tables into their pages. `make docs` runs this.
+
+A metric's description is its help text. A setting's description is its entry under `Attributes:` in the
+docstring of its section's class. `test_tables.py` fails if a page is stale.
+"""
 
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final, cast
+
+import msgspec
 
 from bench.report import DOCS, write
+from mosaik import ConsensusConfig, SnapshotPolicy
+from mosaik.config import Config, NamedGroupSection
+from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.testing.storage.registry import Guarantee
 from mosaik.testing.storage.rulebook import rules
 from tests.simulation import FAULTS
 from tests.simulation.bugs import BUGS, SimulatedBug
+
+#: A metric is listed in the first table whose pattern matches its name after `mosaik_`.
+METRIC_TABLES: Final = {
+    "resources": "memory_|disk_",
+    "streams": "stream_",
+    "members": "member_",
+    "backup": "backup_",
+    "tasks": "task_|group_tasks",
+    "calls": "group_commands|call_",
+    "limits": "limit_|group_.*idempotency",
+    "groups": "group_",
+    "node": "",
+}
+#: The sections whose descriptions and defaults are those of another class.
+CONFIGURED: Final[dict[str, type]] = {"snapshots": SnapshotPolicy, "consensus": ConsensusConfig}
 
 
 def bugs() -> Iterator[str]:
@@ -74,12 +101,67 @@ def rules_of(guarantee: Guarantee) -> Iterator[str]:
         yield f"| `{rule.id}` | {rule.statement.replace('|', '&#124;')} |"
 
 
-def main() -> None:
-    simulator = DOCS.parent / "design" / "simulator.md"
-    write(simulator, "faults", "\n".join(faults()))
-    write(simulator, "bugs", "\n".join(bugs()))
+def metrics(table: str) -> Iterator[str]:
+    """Yield one of `METRIC_TABLES`."""
+    yield "| Metric | Type | Labels | Meaning |"
+    yield "|---|---|---|---|"
+    for family in MetricsCollector(cast("Any", None)).describe():  # This needs no node.
+        homes = (
+            it for it, start in METRIC_TABLES.items() if re.match(f"mosaik_({start})", family.name)
+        )
+        if next(homes) == table:
+            name = family.name + ("_total" if family.type == "counter" else "")
+            labels = ", ".join(f"`{each}`" for each in vars(family)["_labelnames"])
+            yield f"| `{name}` | {family.type} | {labels} | {family.documentation} |"
+
+
+def settings(section: str, struct: type[msgspec.Struct]) -> Iterator[str]:
+    """Yield the table of a section of the configuration file."""
+    source = CONFIGURED.get(section, struct)
+    descriptions, defaults = _attributes(source), source()
+    yield "| Setting | Default | Meaning |"
+    yield "|---|---|---|"
+    for name in struct.__struct_fields__:
+        yield f"| `{name}` | {_default(getattr(defaults, name))} | {descriptions[name]} |"
+
+
+def _attributes(documented: type) -> dict[str, str]:
+    """Return the entries under `Attributes:` in a class's docstring, each as one line of Markdown."""
+    block = (inspect.getdoc(documented) or "").partition("Attributes:\n")[2].partition("\n\n")[0]
+    entries = re.findall(r"(\w+): (.*)", re.sub(r"\n {8}", " ", block).replace("``", "`"))
+    return {name: re.sub(r" Default: \S+( \w+)?\.$", "", text) for name, text in entries}
+
+
+def _default(value: object) -> str:
+    """Write a default as it would stand in the file, or nothing if the setting is unset."""
+    if value is None or value in ((), {}):
+        return ""
+    if isinstance(value, bool | str):
+        return f"`{str(value).lower()}`"
+    if isinstance(value, int) and value and value % 2**20 == 0:
+        return f"{value} ({value >> 20} MiB)"
+    if isinstance(value, int | float):
+        return str(value).removesuffix(".0")
+    return f"`{type(value).__name__.lower()}`"  # `leadership`
+
+
+def tables() -> Iterator[tuple[Path, str, str]]:
+    """Yield the page, the name and the text of each generated table."""
+    simulator, reference = DOCS.parent / "design" / "simulator.md", DOCS / "reference"
+    yield simulator, "faults", "\n".join(faults())
+    yield simulator, "bugs", "\n".join(bugs())
     for guarantee in Guarantee:
-        write(DOCS / "reference" / "storage-rules.md", guarantee, "\n".join(rules_of(guarantee)))
+        yield reference / "storage-rules.md", guarantee, "\n".join(rules_of(guarantee))
+    for table in METRIC_TABLES:
+        yield reference / "metrics.md", table, "\n".join(metrics(table))
+    for field in msgspec.structs.fields(Config):
+        struct = NamedGroupSection if field.name == "groups" else field.type
+        yield reference / "configuration.md", field.name, "\n".join(settings(field.name, struct))
+
+
+def main() -> None:
+    for page, name, text in tables():
+        write(page, name, text)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The MongoDB plugin of "Write an asyncio store" installs, passes the kit, and survives its failovers."""
+"""The MongoDB plugin of "Write a log store" installs, passes the kit, and survives its failovers."""
 
 import os
 import shutil

@@ -20,7 +20,7 @@ from tests.docs.pages import DOCS, PAGES, README, ROOT
 #: Code blocks in these languages are not run.
 NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash", "ini", "sql", "diff"}
 #: These run the simulator, start processes or wait for default timeouts.
-SLOW_PAGES = {"testing.md", "check-linearizability.md", "join-a-group.md"}
+SLOW_PAGES = {"testing.md", "search-for-bugs.md", "join-a-group.md"}
 FENCE = re.compile(r"^ *```(.*)$", re.MULTILINE)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
@@ -44,7 +44,7 @@ def empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_python_blocks_of_a_page_run_in_order(
     page: Path, empty_directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if page.name == "trace-requests.md":  # A global provider would stay for all later tests.
+    if page.name == "monitor.md":  # A global provider would stay for all later tests.
         monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
     namespace: dict[str, Any] = {"__name__": "__main__"}
     with asyncio.Runner() as runner:
@@ -83,9 +83,9 @@ def test_relative_links_and_anchors_exist(page: Path) -> None:
     assert not broken
 
 
-def test_index_links_to_every_guide() -> None:
-    linked = {DOCS / link for link in LINK.findall((DOCS / "index.md").read_text())}
-    assert not set(DOCS.glob("how-to/*.md")) - linked
+def test_navigation_lists_every_guide() -> None:
+    listed = re.findall(r"how-to/\S+\.md", (ROOT / "mkdocs.yml").read_text())
+    assert not set(DOCS.glob("how-to/*.md")) - {DOCS / page for page in listed}
 
 
 def test_runbook_links_to_every_section_that_a_message_or_alert_names() -> None:

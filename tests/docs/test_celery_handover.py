@@ -39,7 +39,7 @@ with start_worker(app, perform_ping_check=False, shutdown_timeout=60):
 
 @pytest.mark.slow
 def test_job_outlasts_outage_of_broker_and_reaches_worker() -> None:
-    sources = (str(each.parsed) for each in blocks(ROOT / "docs/reference/tasks.md"))
+    sources = (str(each.parsed) for each in blocks(ROOT / "docs/how-to/run-tasks.md"))
     (source,) = (each for each in sources if "Celery(" in each)
     program = source + SCENARIO
     environ = os.environ | {"CELERY_BROKER_URL": "memory://"}

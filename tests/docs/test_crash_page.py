@@ -16,7 +16,7 @@ from tests.docs.pages import DOCS, ROOT, files, python_blocks
 
 PAGE = DOCS / "how-to" / "test-crash-recovery.md"
 #: These continue the files of `PAGE`, or add some to its directory.
-SEQUELS = [DOCS / "how-to" / "check-linearizability.md", DOCS / "how-to" / "search-for-bugs.md"]
+SEQUELS = [DOCS / "how-to" / "search-for-bugs.md"]
 OPENING_TEST = "test_crashes.py"
 
 
@@ -98,7 +98,7 @@ def test_opening_test_catches_a_planted_bug(
 def test_cluster_test_of_the_upgrade_page_passes(tmp_path: Path) -> None:
     page = DOCS / "how-to" / "upgrade-an-application.md"
     (tmp_path / "stock.py").write_text(python_blocks(page)[0])
-    shown = files(DOCS / "reference" / "upgrades.md")
+    shown = files(page)
     (tmp_path / "test_upgrade.py").write_text(shown["test_upgrade.py"])
     done = run(tmp_path)
     assert "1 passed" in done.stdout, done.stdout

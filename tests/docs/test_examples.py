@@ -51,8 +51,8 @@ def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[st
 
 def test_web_service_guides_show_the_files_of_their_example() -> None:
     shown = files(DOCS / "how-to" / "build-a-web-service.md")
-    shown |= files(DOCS / "how-to" / "serve-with-django.md")
-    shown |= files(DOCS / "reference" / "upgrades.md")
+    shown["django_site.py"] = files(DOCS / "how-to" / "run-in-your-server.md")["django_site.py"]
+    shown |= files(DOCS / "how-to" / "upgrade-an-application.md")
     del shown["test_upgrade.py"]  # It belongs to no example.
     assert {"shop.py", "django_site.py", "release-2.patch"} <= shown.keys()
     for name, text in shown.items():

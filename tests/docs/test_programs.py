@@ -70,6 +70,11 @@ def test_readme_program_finds_its_value_on_the_second_run(tmp_path: Path) -> Non
     assert run(program) == "counted to 2\n"
 
 
+def test_readme_programs_fit_the_width_of_a_page_on_github() -> None:
+    lines = "".join(python_blocks(README)).splitlines()
+    assert [line for line in lines if len(line) > 85] == []
+
+
 @pytest.mark.slow
 def test_readme_crash_test_passes(tmp_path: Path) -> None:
     _, text = python_blocks(README)

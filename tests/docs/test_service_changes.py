@@ -17,8 +17,9 @@ DIFF = re.compile(r"^```diff\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 def edited(source: str) -> str:
-    """Apply the page's hunks, which have no line numbers."""
-    for block in DIFF.findall(PAGE.read_text()):
+    """Apply the section's hunks, which have no line numbers."""
+    _, section = PAGE.read_text().split("## Change the running service\n")
+    for block in DIFF.findall(section):
         for hunk in block.split("@@\n"):
             lines = hunk.splitlines(keepends=True)
             old = "".join(line[1:] for line in lines if line[0] != "+")

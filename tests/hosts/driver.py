@@ -1,4 +1,4 @@
-"""Runs the recipes of the documentation's two pages on servers, and reloads them under load.
+"""Runs the recipes of the documentation's page on servers, and reloads them under load.
 
 The files and the commands come from the page. Only the ports differ, and the member imports its machine
 through a module that a test can edit.

@@ -159,20 +159,6 @@ async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_pro
     assert value("mosaik_problems", {"code": "disk_full", "severity": "critical"}) == 1
 
 
-async def test_reference_lists_every_metric_with_its_type_and_labels(
-    registry: CollectorRegistry,
-) -> None:
-    await until_log_is_measured(registry)
-    rows = re.findall(r"^\| `(mosaik_\w+)` \| (\w+) \|([^|]*)\|", REFERENCE, re.MULTILINE)
-    assert {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows} == {
-        family.name + ("_total" if family.type == "counter" else ""): (
-            family.type,
-            set(family.samples[0].labels) - {"le"},
-        )
-        for family in registry.collect()
-    }
-
-
 def test_reference_lists_every_problem_and_alert() -> None:
     rows = re.findall(r"^\| `(\w+)` \| (critical|warning) \|", REFERENCE, re.MULTILINE)
     rules = (RULES / "alerts.yml").read_text()

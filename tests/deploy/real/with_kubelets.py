@@ -15,7 +15,7 @@ import yaml
 
 from tests.deploy.hosts import DEPLOY
 from tests.deploy.real.namespace import Namespace, own_namespace, poll, require_variable
-from tests.docs.pages import DOCS, ROOT, section_commands
+from tests.docs.pages import DOCS, ROOT, procedure, section_commands
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 
@@ -26,10 +26,6 @@ BACKUP: Final = "s3://backups/orders?endpoint=http://s3"
 S3_ENV: Final = "AWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY=secret\nAWS_REGION=us-east-1\n"
 #: The member is ready long before the web server fails.
 BROKEN: Final = "import time\ntime.sleep(20)\nraise RuntimeError('this release cannot start')\n"
-
-
-def runbook(heading: str) -> list[list[str]]:
-    return section_commands(DOCS / "how-to" / "runbook.md", heading)
 
 
 class Site:
@@ -132,7 +128,7 @@ class Site:
     def check(self, *, may_have_failed: bool = False) -> None:
         """End a procedure with the runbook's check and an audit. The customers then go on."""
         poll(lambda: len(self.ready()) == self.replicas)
-        (check,) = runbook("On Kubernetes")
+        (check,) = procedure("On Kubernetes")
         self.follow(check)
         self.take_orders()
         self.audit(may_have_failed=may_have_failed)
@@ -172,7 +168,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 
 def roll_back_a_canary(site: Site) -> None:
-    begin, take_back, end = runbook("Try a canary")
+    begin, take_back, end = procedure("Try a canary")
     others = site.identities("mosaik-0", "mosaik-1")
     # The new attribute makes the schema differ from the recorded one. The capitals are its bug.
     site.edit("shop.py", "    sent: int = 0\n", "    sent: int = 0\n    returned: int = 0\n")
@@ -191,7 +187,7 @@ def roll_back_a_canary(site: Site) -> None:
 
 
 def take_back_a_broken_release(site: Site) -> None:
-    (*start, _wait), take_back = runbook("Roll out a change")
+    (*start, _wait), take_back = procedure("Roll out a change")
     others = site.identities("mosaik-0", "mosaik-1")
     site.break_web_server()
     site.follow(start)
@@ -205,7 +201,7 @@ def take_back_a_broken_release(site: Site) -> None:
 
 
 def roll_out_release_2(site: Site) -> None:
-    roll_out, _ = runbook("Roll out a change")
+    roll_out, _ = procedure("Roll out a change")
     patch = str(EXAMPLE / "release-2.patch")
     site.shell.run(f'patch -p1 -d {OVERLAY}/code < "$PATCH"', PATCH=patch)
     site.follow(roll_out)
@@ -214,7 +210,7 @@ def roll_out_release_2(site: Site) -> None:
 
 
 def change_the_backend(site: Site) -> None:
-    roll_out, _ = runbook("Roll out a change")
+    roll_out, _ = procedure("Roll out a change")
     peers = site.peers()
     site.settings |= {"MOSAIK_STORAGE__URL": "lmdb", "MOSAIK_STORAGE__MOVE_FROM": "sqlite"}
     site.follow(roll_out)
@@ -224,7 +220,7 @@ def change_the_backend(site: Site) -> None:
 
 
 def lose_all_volumes_and_restore(site: Site) -> None:
-    stop, restore, release = runbook("Restore after the loss of all volumes")
+    stop, restore, release = procedure("Restore on Kubernetes")
     site.audit()
     index = site.status()["commit_index"]
     poll(lambda: (site.status()["backup"]["recovery_index"] or 0) >= index)
@@ -249,8 +245,8 @@ def test_releases_and_a_restore_fail_no_request_and_lose_no_order(site: Site) ->
 
 
 def test_changed_secret_and_offline_pod_fail_no_request(site: Site) -> None:
-    (install,) = runbook("Change a secret")
-    enter, leave = runbook("Run a command on a stopped node")
+    (install,) = procedure("Change a secret")
+    enter, leave = procedure("Run a command on a stopped node")
     peers = site.peers()
     site.shell.run("mosaik key rotate begin group.key")
     site.follow(install)
@@ -267,9 +263,9 @@ def test_changed_secret_and_offline_pod_fail_no_request(site: Site) -> None:
 
 
 def test_rollout_while_a_pod_is_down_is_refused_or_can_be_taken_back(site: Site) -> None:
-    (check, apply, _wait), take_back = runbook("Roll out a change")
-    replace, _ = runbook("Replace a member")
-    enter, leave = runbook("Run a command on a stopped node")
+    (check, apply, _wait), take_back = procedure("Roll out a change")
+    replace, _ = procedure("Replace a member")
+    enter, leave = procedure("Run a command on a stopped node")
     site.follow(enter, POD="mosaik-0")
     site.shell.run("kubectl exec mosaik-0 -- sh -c 'rm $MOSAIK_NETWORK__DATA_DIR/sqlite.db*'")
     site.follow(leave, POD="mosaik-0")
@@ -292,8 +288,8 @@ def test_rollout_while_a_pod_is_down_is_refused_or_can_be_taken_back(site: Site)
 
 
 def test_scaling_down_leaves_three_voters_and_fails_no_request(site: Site) -> None:
-    roll_out, _ = runbook("Roll out a change")
-    (scale_down,) = runbook("Scale down")
+    roll_out, _ = procedure("Roll out a change")
+    (scale_down,) = procedure("Scale down")
     peers = site.peers()
     site.replicas = 5
     site.follow(roll_out)
@@ -307,8 +303,8 @@ def test_scaling_down_leaves_three_voters_and_fails_no_request(site: Site) -> No
 
 
 def test_lost_quorum_is_recovered_in_the_offline_pod(site: Site) -> None:
-    (*stop, _delete_claims), restore, release = runbook("Restore after the loss of all volumes")
-    _, plan, apply, _ = runbook("Lost quorum")
+    (*stop, _delete_claims), restore, release = procedure("Restore on Kubernetes")
+    plan, apply, _ = procedure("Force a new cluster")
     recover = [
         line.replace("sudo -u mosaik", "kubectl exec mosaik-0 --")
         for line in [*plan, *apply]
@@ -326,7 +322,7 @@ def power_off() -> str:
 
 
 def test_member_on_a_dead_machine_is_replaced(power_off: str, site: Site) -> None:
-    _, replace = runbook("Replace a member")
+    _, replace = procedure("Replace a member")
     peers = site.peers()
     machines = {name: pod["spec"]["nodeName"] for name, pod in site.shell.pods().items()}
     spared = machines.pop("surroundings")

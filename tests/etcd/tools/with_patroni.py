@@ -19,13 +19,13 @@ import pytest
 import yaml
 
 from mosaik.testing import free_ports
-from tests.docs.pages import DOCS, commands, files
+from tests.docs.pages import DOCS, files, section_commands
 from tests.etcd.servers import address_of, config_of, mosaik_members, real_etcd
 from tests.etcd.tools.programs import eventually, needs, output_of, running
 
 pytestmark = [needs("patroni"), needs("initdb"), pytest.mark.timeout(600)]
 
-GUIDE = DOCS / "how-to" / "run-patroni.md"
+GUIDE = DOCS / "how-to" / "move-from-etcd.md"
 #: PostgreSQL refuses to run as root. This user must be able to run `patroni`.
 USER: dict[str, Any] = {"user": "nobody"} if os.geteuid() == 0 else {}
 
@@ -130,7 +130,7 @@ async def test_replica_is_promoted_only_when_the_primary_fails(
 async def test_cluster_moves_from_etcd_without_a_restart_and_then_fails_over(
     tmp_path: Path, directory: Path
 ) -> None:
-    pause, move, resume = commands(DOCS / "how-to" / "move-from-etcd.md")
+    pause, move, resume = section_commands(GUIDE, "Move a Patroni cluster")
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
         cluster = await enter(mosaik_members(tmp_path / "group", 3))

@@ -22,7 +22,7 @@ from tests.testing.storage.running import run
 
 __all__ = ["fake_docker"]
 
-PAGE = DOCS / "how-to" / "test-with-a-database-server.md"
+PAGE = DOCS / "reference" / "custom-stores.md"
 URL = "postgresql://postgres:{password}@{host}:{port}/postgres"
 
 

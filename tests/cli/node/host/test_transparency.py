@@ -26,7 +26,7 @@ if sys.platform == "win32":
 assert sys.platform != "win32"
 
 TIMEOUT = 120
-REFERENCE = Path(__file__).parents[4] / "docs/reference/deployment.md"
+REFERENCE = Path(__file__).parents[4] / "docs/how-to/deploy.md"
 NODE = [sys.executable, "-m", "mosaik", "node"]
 CONFIG = """
 [network]
