@@ -38,7 +38,7 @@ help:
 	@echo "make check-systems     check the types of the whole library for macOS and Windows"
 	@echo "make fix               format the code and apply safe lint fixes"
 	@echo "make docs              build the documentation site into .mosaik/site"
-	@echo "make bench             compare the backends, and mosaik with PostgreSQL, etcd and PySyncObj"
+	@echo "make bench             compare the backends, and mosaik with PostgreSQL, etcd, PySyncObj and hashicorp/raft"
 	@echo "make simulate          run the deterministic simulator; ARGS=--help lists its options"
 	@echo "make cards             run the conformance kit on every backend"
 	@echo "make golden            record the golden files of the formats and the public names"

@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from bench.groups.system import System, Workload
-from bench.report import DOCS, ROOT, Report, write
+from bench.report import DOCS, IMAGES, RESULTS, ROOT, Report, write
 
 __all__ = ["main"]
 
@@ -47,6 +47,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
     parser.add_argument("--entries", type=int, default=1_000_000, help="length of the replayed log")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of `clients` and `keys`")
+    parser.add_argument("--core-commands", type=int, default=50_000, help="size of `core`")
     parser.add_argument("--ledger-rows", type=int, default=300_000, help="size of `ledger`")
     parser.add_argument("--recovery-keys", type=int, default=100_000, help="size of `recovery`")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
@@ -74,7 +75,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
-        "--write", action="store_true", help="update the documentation and its chart"
+        "--write", action="store_true", help="update bench/RESULTS.md and its charts"
     )
     options = parser.parse_args(arguments)
     results: dict[str, object] = {"machine": _machine()}
@@ -87,7 +88,7 @@ def main(arguments: Sequence[str]) -> int:
         if not options.json:
             print(f"### {name}\n\n{text}\n", flush=True)
         if options.write:
-            write(DOCS.parent / "bench" / "RESULTS.md", name, text)
+            write(RESULTS, name, text)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))
     return int(has_failed)
@@ -134,7 +135,7 @@ def _applications(options: argparse.Namespace) -> Report:
     if options.write and results.rows:
         from bench.chart import draw_applications
 
-        draw_applications(DOCS / "images" / "applications.svg", results.rows, _machine())
+        draw_applications(IMAGES / "applications.svg", results.rows, _machine())
     method = f"Medians of {options.runs} turns of {options.seconds:g} s."
     has_failed = any(SYSTEMS[name].is_mosaik for name in results.failures)
     return Report(f"{method}\n\n{application_tables(results)}", results, has_failed)
@@ -196,9 +197,17 @@ def _versus_etcd(options: argparse.Namespace) -> Report:
     if options.write and (rows := found.against_etcd()):
         from bench.chart import draw_servers
 
-        draw_servers(DOCS / "images" / "benchmark.svg", rows)
+        draw_servers(IMAGES / "versus-etcd.svg", rows)
     method = f"{options.runs} turns of {options.turn_seconds:g} s, on `{options.stores[-1]}`."
     return Report(f"{method}\n\n{turn_tables(found)}", found, bool(found.failures))
+
+
+def _core(options: argparse.Namespace) -> Report:
+    from bench.core.compare import run
+    from mosaik.cli.node.run import run_async
+
+    runs = min(options.runs, 3)
+    return run_async(run(options.stores[-1], commands=options.core_commands, runs=runs))
 
 
 def _records(options: argparse.Namespace) -> Report:
@@ -375,6 +384,7 @@ def _tasks(options: argparse.Namespace) -> Report:
 PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "applications": _applications,
     "versus-etcd": _versus_etcd,
+    "core": _core,
     "storage": _storage,
     "groups": _groups,
     "delay": _delay,

@@ -1,4 +1,4 @@
-"""Draws the charts of the README and the documentation."""
+"""Draws the charts of the README, the manual and ``RESULTS.md``."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from bench.groups.rows import ROWS
 from bench.groups.turns import RowResult
 from bench.snapshots import MIB, Growth
 
-__all__ = ["draw_applications", "draw_disk_usage", "draw_servers"]
+__all__ = ["draw_applications", "draw_disk_usage", "draw_servers", "draw_summary"]
 
 _COLORS: Final = ("#4051b5", "#7b8794", "#c99a2e")
 
@@ -30,7 +30,7 @@ def draw_applications(path: Path, rows: Sequence[Row], footnote: str) -> None:
     figure.get_layout_engine().set(hspace=0.08)
     panels = figure.subplots(len(bars), columns, sharey="row", squeeze=False, height_ratios=bars)
     for axes, row in zip(panels.flat, rows, strict=True):
-        _draw_rates(axes, row)
+        _draw_rates(axes, {SYSTEMS[name].title: each.rate for name, each in row.medians.items()})
     for axes, row in zip(panels[0], rows[:columns], strict=True):
         axes.set_title(row.workload.title, loc="left", fontsize=10, fontweight="bold")
     for axes, row in zip(panels[:, 0], rows[::columns], strict=True):
@@ -48,11 +48,24 @@ def draw_applications(path: Path, rows: Sequence[Row], footnote: str) -> None:
     _save(figure, path)
 
 
-def _draw_rates(axes: Any, row: Row) -> None:
-    systems = [SYSTEMS[name] for name in row.medians]
-    rates = [each.rate for each in row.medians.values()]
-    colors = [_COLORS[0] if each.is_mosaik else _COLORS[1] for each in systems]
-    bars = axes.barh([each.title for each in systems], rates, color=colors, height=0.72)
+def draw_summary(path: Path, panels: Mapping[str, Mapping[str, float]], footnote: str) -> None:
+    """Write an SVG file with four panels. ``panels`` has the rate of each system, by the panel's title."""
+    figure: Any = Figure(figsize=(8.4, 3.7), layout="constrained")
+    figure.get_layout_engine().set(hspace=0.1)
+    grid = figure.subplots(2, 2, sharey=True)
+    for axes, (title, rates) in zip(grid.flat, panels.items(), strict=True):
+        _draw_rates(axes, rates)
+        axes.set_title(title, loc="left", fontsize=9.5, fontweight="bold")
+    title = "A bank with three replicas: calls per second (longer is faster; each panel has its own scale)"
+    figure.suptitle(title, x=0.005, ha="left", fontsize=10)
+    figure.supxlabel(footnote, x=0.005, ha="left", fontsize=8, color="#57606a")
+    _save(figure, path)
+
+
+def _draw_rates(axes: Any, by_system: Mapping[str, float]) -> None:
+    rates = [*by_system.values()]
+    colors = [_COLORS[0] if each.startswith("mosaik") else _COLORS[1] for each in by_system]
+    bars = axes.barh([*by_system], rates, color=colors, height=0.72)
     labels = axes.bar_label(bars, fmt="{:,.0f}", padding=3, fontsize=9)
     labels[rates.index(max(rates))].set_fontweight("bold")
     axes.set(xticks=[], xlim=(0, 1.35 * max(1, *rates)), ylim=(len(rates) - 0.5, -0.5))

@@ -6,10 +6,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-__all__ = ["DOCS", "ROOT", "Report", "table", "write"]
+__all__ = ["DOCS", "IMAGES", "RESULTS", "ROOT", "Report", "read", "table", "table_rows", "write"]
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 DOCS: Final = ROOT / "docs"
+RESULTS: Final = ROOT / "bench" / "RESULTS.md"
+#: The charts that only `RESULTS` shows.
+IMAGES: Final = ROOT / "bench" / "images"
 
 
 class Report(NamedTuple):
@@ -22,20 +25,25 @@ class Report(NamedTuple):
     @classmethod
     def of_tables(cls, text: str) -> Report:
         """Return a report whose data are the rows of the text's tables, by column title."""
-        rows: list[dict[str, str | float]] = []
-        for block in text.split("\n\n"):
-            if block.startswith("|"):
-                titles, _, *lines = (line.split("|")[1:-1] for line in block.splitlines())
-                names = [title.strip() for title in titles]
-                if len(set(names)) < len(names):
-                    raise ValueError(f"two columns have the same title: {names}")
-                rows += [dict(zip(names, map(_value, line), strict=True)) for line in lines]
-        return cls(text, rows)
+        return cls(text, table_rows(text))
+
+
+def table_rows(text: str) -> list[dict[str, str | float]]:
+    """Return the rows of all Markdown tables in a text, each with its cells by column title."""
+    rows: list[dict[str, str | float]] = []
+    for block in text.split("\n\n"):
+        if block.startswith("|"):
+            titles, _, *lines = (line.split("|")[1:-1] for line in block.splitlines())
+            names = [title.strip() for title in titles]
+            if len(set(names)) < len(names):
+                raise ValueError(f"two columns have the same title: {names}")
+            rows += [dict(zip(names, map(_value, line), strict=True)) for line in lines]
+    return rows
 
 
 def _value(cell: str) -> str | float:
     try:
-        return float(cell.replace(",", ""))
+        return float(cell.replace(",", "").replace("**", ""))
     except ValueError:
         return cell.strip()
 
@@ -49,6 +57,12 @@ def table(lines: Sequence[Sequence[str]], *, labels: int) -> str:
         title, *body = (align(cell, width) for cell in cells)
         columns.append([title, align(":", width, "-"), *body])
     return "\n".join(f"| {' | '.join(line)} |" for line in zip(*columns, strict=True))
+
+
+def read(page: Path, name: str) -> str:
+    """Return the text that `write` has put into a page under this name."""
+    rest = page.read_text().partition(f"<!-- {name}: begin -->")[2]
+    return rest.partition(f"<!-- {name}: end -->")[0].strip()
 
 
 def write(page: Path, name: str, text: str) -> None:

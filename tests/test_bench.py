@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -13,12 +14,15 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from bench import backup, snapshots
+from bench import backup, snapshots, summary
 from bench.alternation import alternate
 from bench.applications import compare as applications
 from bench.applications.bank import ACCOUNTS, OPENING_BALANCE, WORKLOADS, AuditFailed, Books, audit
 from bench.applications.systems import SYSTEMS
 from bench.applications.tables import tables as application_tables
+from bench.core import compare as core
+from bench.core import systems as core_systems
+from bench.core import trio
 from bench.groups.callers import callers
 from bench.groups.compare import Measurement, compare
 from bench.groups.grpc import GrpcConnection, encode_field
@@ -200,6 +204,68 @@ async def test_bank_passes_audit_after_conflicting_transfers_and_busy_reads(name
         pytest.skip(results.not_run[name])
     assert results.failures == {}
     assert len(results.rows) == 2 + SYSTEMS[name].has_synchronous_client
+
+
+def test_readme_chart_shows_the_recorded_results(tmp_path: Path) -> None:
+    """If this fails after ``make bench`` has updated its table, run ``python -m bench.summary``."""
+    summary.draw(fresh := tmp_path / "summary.svg")
+    label = re.compile(r">([^<]+)</text>")
+    drawn, committed = (label.findall(it.read_text("utf-8")) for it in (fresh, summary.PICTURE))
+    assert "PostgreSQL" in drawn
+    assert drawn == committed
+
+
+@pytest.mark.parametrize(
+    "other",
+    [[2, 201, 1], [4, 405, 7], [3, 302, 7], [3, 303, 8]],
+    ids=["lost", "repeated", "cut", "reordered"],
+)
+def test_core_audit_fails_if_one_member_applied_other_commands(other: list[int]) -> None:
+    correct = [3, 303, 7]
+    trio.audit([correct, correct], count=3, size=300)
+    with pytest.raises(trio.AuditFailed):
+        trio.audit([correct, other], count=3, size=300)
+
+
+async def test_core_part_counts_lost_rows_and_reports_failed_turn(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    own, rival = (
+        {("a", "MiB/s"): it, ("a", "seconds"): it, ("b", "seconds"): it} for it in (20, 10)
+    )
+    outcomes = [trio.AuditFailed("wrong"), rival, rival, own]
+    monkeypatch.setattr(core, "_take_turn", AsyncMock(side_effect=outcomes))
+    monkeypatch.setattr(
+        core, "build_hashicorp", Mock(return_value=core_systems.System("rival", ()))
+    )
+    report = await core.run("sqlite", commands=1, runs=2)
+    assert re.search(r"MiB/s +\| +\*\*20\*\* \| +10 \|", report.text)
+    assert "mosaik loses 2 of 3 rows." in report.text
+    assert "sqlite failed and is left out: `wrong`" in report.text
+    assert report.has_failed
+
+
+async def test_core_part_measures_mosaik_alone_and_names_the_packages_without_go(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(core, "_take_turn", AsyncMock(return_value={("a", "seconds"): 1}))
+    report = await core.run("sqlite", commands=1, runs=1)
+    assert "hashicorp/raft: not run: install Debian's packages" in report.text
+    assert "loses" not in report.text
+    assert not report.has_failed
+
+
+@needs_linux("/proc")
+@pytest.mark.slow
+def test_core_part_passes_its_audits_and_reports_hashicorp_or_its_absence() -> None:
+    arguments = ["--only", "core", "--core-commands", "200", "--runs", "1", "--json"]
+    command = [sys.executable, "-m", "bench", *arguments]
+    done = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
+    report = json.loads(done.stdout)["core"]
+    assert "failed" not in report["text"]
+    columns = 3 if "hashicorp/raft: not run" in report["text"] else 4
+    assert [len(row) for row in report["data"]] == [columns] * 18
 
 
 @pytest.mark.slow

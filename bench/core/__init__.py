@@ -1,0 +1,1 @@
+"""Compares a plain `StateMachine` on three processes with the same program on hashicorp/raft."""
