@@ -240,7 +240,7 @@ def has_session(payload: bytes) -> bool:
 
 def session_of(payload: bytes) -> bytes:
     """Return the encoded session id of a valid submitted payload, or no bytes if it has no session."""
-    start = len(stamp_of(payload))
+    start = len(stamp_of(payload)) if payload.startswith(_STAMP) else 0
     return payload[start + 2 : start + 10] if payload.startswith(_MARK, start) else b""
 
 

@@ -2,9 +2,9 @@
 
 Theory of operation
 -------------------
-A query cannot be interrupted, and a write needs about ten iterations of the event loop on several members.
-With a slow query in each iteration, the write would wait for all ten. So the groups of a loop share one
-`QueryScheduler`. Queries run without it until one is slow. From then on the loop is *contended*.
+A query cannot be interrupted, and a write needs 14 to 18 iterations of the event loop, summed over the
+members. With a slow query in each iteration, the write would wait for all of them. So the groups of a loop
+share one `QueryScheduler`. Queries run without it until one is slow. From then on the loop is *contended*.
 
 **A rest follows each slow query**, in which the loop serves writes, heartbeats and new connections. On an
 idle member, it takes a tenth of the query's time. While writes keep coming, it takes as long as the query
