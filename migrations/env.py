@@ -28,7 +28,10 @@ def is_own(name: str | None, type_: str, parent_names: object) -> bool:
 
 
 def type_differs(_context: object, _found: object, column: object, *_types: object) -> bool | None:
-    """Leave the comparison to Alembic, except for the column whose collation the server chooses."""
+    """Tell Alembic to ignore the type of the store name's column, whose collation the server chooses.
+
+    For any other column, return None, which leaves the comparison to Alembic.
+    """
     return False if column is stores.c.name else None
 
 

@@ -156,7 +156,8 @@ class ConfigError(MosaikError, ValueError):
 class InvalidIdempotencyKey(ConfigError):
     """The idempotency key or its scope cannot be used. The command was not sent.
 
-    The key and the scope must each be a string of 1 to 1,024 characters, an `int` or a `UUID`.
+    A key has a scope if it is passed as the pair ``(scope, key)``. The key and the scope must each be a
+    string of 1 to 1,024 characters, an `int` or a `UUID`.
     """
 
 
@@ -189,7 +190,7 @@ class StorageUnavailable(StorageError):
 
 
 class InvalidBatch(StorageError, ValueError):
-    """A batch does not continue the log that it was written to. Nothing was written."""
+    """A write to a store does not continue the log, as when it would leave a gap. Nothing was written."""
 
 
 class CorruptEntry(StorageError):
@@ -222,7 +223,8 @@ class StorageMismatch(StorageError):
     It is also raised for a store whose format this version of mosaik does not read.
 
     Attributes:
-        part: The component of the group id that differs, or empty if the whole store does not fit.
+        part: The parameter that differs, among those that make up the group id, or empty if the whole store
+            does not fit.
     """
 
     def __init__(self, message: str, *, part: str = "", url: str = "") -> None:
@@ -270,7 +272,7 @@ class InvalidSnapshot(StorageError):
 
 
 class NotRetained(StorageError):
-    """An index or a time is outside the history that a member or a backup retains.
+    """The state at the requested log index or time is not among those that a member or a backup keeps.
 
     Attributes:
         first: The lowest index whose state is retained.
@@ -337,7 +339,7 @@ class ProtocolViolation(NetworkError):
 
 
 class InvalidTicket(MosaikError):
-    """A ticket was rejected, or a peer has no acceptable ticket.
+    """A ticket (the credential by which a group admits a node) was rejected, or a peer has no valid one.
 
     Attributes:
         reason: The check that failed. It is logged locally and never sent to the peer, which could
@@ -375,17 +377,19 @@ class Offline(GroupError):
 class TooManyKeys(Offline):
     """The command was not applied, because its idempotency key is new and there is no room for it.
 
-    The message says what is full: the share of the key's scope, the share of the caller's credential, or
-    the group's table. The key stays unused, and a retry succeeds once older keys have expired. A retry with
-    a key that is already in use never raises this error.
+    A group remembers a limited number of idempotency keys. The message says which limit was reached: that of
+    the scope in a ``(scope, key)`` pair, that of the caller's credential, or that of the whole group. The key
+    stays unused, and a retry succeeds once older keys have expired. A retry with a key that is already in use
+    never raises this error.
     """
 
 
 class OutcomeUnknown(GroupError):
     """The commands may or may not have been applied.
 
-    The commands timed out or their session expired while they were in flight, or the leader failed during a
-    ``feed``. A retry can apply them twice, unless it repeats an ``idempotency_key``.
+    The commands timed out, or the group dropped its record of the sender's commands (its session) while they
+    were in flight, or the leader failed during `Group.feed`. A retry can apply them twice, unless it repeats
+    an ``idempotency_key``.
 
     Attributes:
         commands: The commands as the caller submitted them.
@@ -413,7 +417,7 @@ class BatchRejected(GroupError):
 
 
 class ImportStopped(GroupError):
-    """``execute_each`` has ended early. Its `__cause__` is the error that stopped it, if any.
+    """A bulk import with ``execute_each`` has ended early. `__cause__` is the error that stopped it, if any.
 
     A row is an item of the iterable. Rows count from 1, including those that were skipped.
 
@@ -435,9 +439,10 @@ class ImportStopped(GroupError):
 
 
 class ResultUnavailable(GroupError):
-    """The command was applied, but its result was not kept for the retry, or cannot be sent.
+    """The command was applied, but its result cannot be returned.
 
-    A command that was rejected raises `RejectionUnavailable` instead.
+    Either the call is a retry and the group no longer has the first result, or the result cannot be sent. A
+    command that was rejected raises `RejectionUnavailable` instead.
 
     Attributes:
         index: The log index at or before which the command was applied.
@@ -461,17 +466,17 @@ class QueryOffline(GroupError):
 
 
 class Compacted(GroupError):
-    """The events after the requested revision are not in the history, so a watch cannot continue.
+    """A watch cannot continue, because the events after its revision (its position) are no longer kept.
 
     Get the current revision, read the state again, and watch from that revision.
     """
 
 
 class PurgeIncomplete(GroupError):
-    """The purge that a task has called is incomplete. The message says why, with the remedies.
+    """A task called `purge` to erase deleted data from all logs and snapshots, and not all of it was erased.
 
-    Unless the task catches this error, the task fails without a retry, because each retry would delete the
-    history of events again, and rewrite every store.
+    The message says why, with the remedies. Unless the task catches this error, the task fails without a
+    retry, because each retry would delete the history of events again, and rewrite every store.
     """
 
 
@@ -480,19 +485,19 @@ class LockUnavailable(GroupError):
 
 
 class LeaseLost(GroupError):
-    """A lease has ended, or may have. Another process may hold the lock that depended on it."""
+    """A lease has expired or was ended, or may have expired. Another process may now hold its lock."""
 
 
 class VersionNotInForce(GroupError):
-    """A command, query or argument is newer than the machine version in force. Nothing was applied.
+    """A command, query or argument needs a newer state machine version than the group uses.
 
-    `Group.upgrade` raises this error while some members are not known to run the newer version, if
-    `Machine.migrate` raises, and in safe mode. A client also gets it for a kind of request that the
-    member's release of mosaik does not know.
+    Nothing was applied. `Group.upgrade` raises this error while some members are not known to run the newer
+    version, if `Machine.migrate` raises, and while the setting `safe_mode` is on. A client also gets it for a
+    kind of request that the member's release of mosaik does not know.
 
     Attributes:
-        is_retired: The call is known to use a retired command, argument or field, so no retry can help.
-            A `Client` does not set this attribute for a query.
+        is_retired: The call is known to use a command, argument or field that was removed from the machine,
+            so no retry can help. A `Client` does not set this attribute for a query.
     """
 
     is_retired: bool = False
@@ -526,10 +531,10 @@ SCHEMA_REMEDY = (
 class GroupMismatch(GroupError):
     """This node or client does not fit the group. Correct its settings or its code.
 
-    Either a node without a log found a peer with the same key and machine but other parameters or
-    validators, or the state machine differs: it has another signature, it is older than the version in
-    force, or it has a change that must be marked in the code, such as a rename. `mosaik schema check` lists
-    such changes.
+    Either a node without a log found a peer with the same key and machine but other parameters or ticket
+    validators, or the state machine differs: it has another `signature`, it is older than the version that
+    the group uses, or it has a change that must be marked in the code, such as a rename. `mosaik schema
+    check` lists such changes.
 
     Attributes:
         peer: The id of the peer with other parameters or validators. Empty if the machine differs.
@@ -571,9 +576,10 @@ class UnknownMember(GroupError):
 class ClusterLost(GroupError):
     """Acknowledged entries were lost, so this node accepts no commands or a wait cannot end.
 
-    Either a majority of a volatile group restarted and lost its log, or this node's store was
-    rolled back, or an awaited position belongs to a cluster that another has replaced. If no member
-    has an entry that this node has applied, the group ends with this error.
+    There are three causes. A majority of a group that keeps its log only in memory restarted and lost the
+    log. Or this node's store was rolled back to an earlier state. Or the caller waits for a position in a log
+    that was replaced when the group started over with a new log. If no member has an entry that this node has
+    applied, the group ends with this error.
     """
 
 
@@ -618,9 +624,10 @@ class IdempotencyConflict(Rejected):
 
 
 class RejectionUnavailable(Rejected):
-    """The command was rejected or has failed, but its error was not kept for the retry, or cannot be read.
+    """The command was rejected or has failed, but its original error cannot be returned.
 
-    The command had no effect. A command that was applied raises `ResultUnavailable` instead.
+    Either the call is a retry and the group no longer has the first error, or that error cannot be read. The
+    command had no effect. A command that was applied raises `ResultUnavailable` instead.
     """
 
 
@@ -689,15 +696,15 @@ class TimeLimitExceeded(CommandFailed):
 
 
 class AdditionNotInForce(VersionNotInForce, CommandFailed):
-    """A command of a `Machine` needs something that not every member has. It had no effect.
+    """A command of a `Machine` uses new code that not every member runs yet. It had no effect.
 
     The message names what is missing: a command, an argument, an attribute, a field, or a member of an enum
     or a union. Send the command again after the rollout, also with the same idempotency key. Catch this
     error as `VersionNotInForce`. It is also raised for something that was removed or retired; in that case,
     update the caller.
 
-    An existing call that merely stores something new, or reads a new index, waits instead, unless the
-    addition needs an operator.
+    A call that the old code has too, and that merely stores something new or reads a new index, waits for the
+    upgrade instead, unless an operator must start that upgrade.
     """
 
     @classmethod

@@ -1,4 +1,4 @@
-"""Create the tables for segments, for each log's metadata, and for the stores of a database.
+"""Create the tables for blocks of log entries, for each log's metadata, and for the stores of a database.
 
 Revision: 0003, the first that was released.
 """

@@ -1,4 +1,4 @@
-"""A `ProcessTree` whose command behaves as if this process's parent had started it.
+"""Runs a command as a child process that behaves as if this process's parent had started it directly.
 
 Theory of operation
 -------------------
@@ -41,7 +41,10 @@ if sys.platform == "win32":
             return self.spawn(command, environ)
 
         def signal_command(self, signum: int) -> None:
-            """Do nothing, because Windows has no signal that one process could send to another."""
+            """Send a signal to the command's own process but not to its children, as an init system does.
+
+            Without a terminal, SIGINT goes to the command's whole process group, as Ctrl-C would.
+            """
 
         def forward(self, signum: int) -> None:
             """Do nothing, because the console has sent its signal to the command too."""
@@ -98,7 +101,10 @@ else:
         def spawn_command(
             self, command: Sequence[str], environ: Mapping[str, str]
         ) -> subprocess.Popen[bytes]:
-            """Start the command, and hand it this process's descriptors. Leave signals to the caller."""
+            """Start the command, and give it the file descriptors that this process has inherited.
+
+            No signal is forwarded automatically. The caller does that with `forward`.
+            """
             assert self._watchdog.stdin is not None
             pipe = self._watchdog.stdin.fileno()
             descriptors = inherited_descriptors()
@@ -174,7 +180,11 @@ else:
                 super()._signal_all(signum)
 
         def _processes_in_job(self) -> set[int]:
-            """Include the orphans that this process has adopted. Its other children have left the session."""
+            """Return the ids of this process's descendants in the terminal's session, except the watchdog.
+
+            These are the command, its descendants, and the orphans that this process has adopted. The other
+            children of this process have sessions of their own.
+            """
             return watchdog.descendants_in_session(os.getpid()) - {self._watchdog.pid}
 
     def _restore_signals() -> None:
@@ -186,9 +196,10 @@ else:
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
     def imitate_signal(signum: int) -> None:
-        """Let a signal stop or kill this process, as it did the command. Call it on the main thread.
+        """Suspend or kill this process with the signal that has suspended or killed the command.
 
-        This returns when the process is continued, and at once in PID 1, which is immune.
+        Call this on the main thread. It returns when the process is continued. In PID 1, which is immune to
+        the signal, it returns at once.
         """
         if signum in (signal.SIGKILL, signal.SIGSTOP):
             signal.raise_signal(signum)

@@ -11,7 +11,10 @@ from threading import Event, Thread, current_thread, main_thread
 
 @contextmanager
 def cpu_timer(seconds: float, handler: Callable[..., object]) -> Generator[None]:
-    """Call a signal handler once the block has used this much. In another thread, do nothing."""
+    """Call ``handler``, as a signal handler, once the process has used ``seconds`` of CPU time in the block.
+
+    Outside the main thread this does nothing, because only the main thread handles signals.
+    """
     with ExitStack() as stack:
         if current_thread() is not main_thread():
             pass

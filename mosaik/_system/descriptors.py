@@ -61,13 +61,20 @@ def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
 
 
 def track_socket(descriptor: int) -> None:
-    """Register an open socket. Hold `tracking` from its creation on, or compare `fork_count`."""
+    """Register an open socket, so that forked children do not keep it open.
+
+    A fork between creating and registering the socket would miss it. So the caller must either hold the lock
+    `tracking` for that time, or check that `fork_count` has not changed.
+    """
     if hasattr(os, "fork"):  # On Windows, a socket is not a file either.
         _sockets[descriptor] = _inode(descriptor)
 
 
 def track_files(matches: Callable[[Path], bool]) -> Callable[[], object]:
-    """Register all current and future files whose resolved path matches. Return the undo function."""
+    """Make forked children give up every open file whose resolved path ``matches`` accepts.
+
+    That includes files that are opened later. Return a function that cancels the registration.
+    """
     notice_fork()
     key = object()
     _files[key] = matches
@@ -87,7 +94,12 @@ def close_on_exec(path: Path) -> None:
 
 
 def fork_count() -> int:
-    """Return the number of forks so far. Used for sockets that a driver creates in a blocking call."""
+    """Return how often this process has forked so far.
+
+    A database driver creates its socket in a blocking call, during which the lock `tracking` must not be
+    held. Compare the counts before and after that call to learn whether a child may have inherited the
+    socket.
+    """
     with tracking:
         return _forks
 

@@ -16,7 +16,10 @@ _WINDOWS_FULL: Final = (39, 112, 1295)
 
 
 class Volume(NamedTuple):
-    """The bytes and inodes of a volume that this user may have in all, and has left. 0 is unknown."""
+    """The total and the available space of a file system, in bytes and in inodes.
+
+    The numbers include only what this user may use. A number of inodes is 0 if it is unknown.
+    """
 
     device: int
     size: int
@@ -26,7 +29,7 @@ class Volume(NamedTuple):
 
 
 def measure_volume(directory: Path) -> Volume:
-    """Return the volume that holds a directory, or will once it is created."""
+    """Return the size and free space of the file system that holds a directory, which need not exist yet."""
     existing = next((each for each in (directory, *directory.parents) if exists(each)), directory)
     space = shutil.disk_usage(existing)
     volume = Volume(existing.stat().st_dev, space.used + space.free, space.free)

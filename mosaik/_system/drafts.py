@@ -1,8 +1,9 @@
-"""Output that is written under a temporary name, and gets its own when it is complete.
+"""Drafts: files or directories that are written under a temporary name, and renamed once they are complete.
 
-Every draft has a random name. So a killed command blocks no later one, and no command can publish another's
-unfinished work. That needs no locks, which network shares often lack. A later command removes the drafts
-that look abandoned. If it is wrong about one, that draft's command fails, and publishes nothing.
+The final path of a draft is its target. Every draft has a random name. So the draft of a killed CLI command
+does not block a later command, and no command can rename another's unfinished draft to the target. That needs
+no locks, which network shares often lack. A later command removes the drafts that look abandoned. If such a
+draft was still in use, the command that was writing it fails, and does not create the target.
 """
 
 import os
@@ -20,18 +21,21 @@ _ABANDONED_AFTER: Final = 3600.0
 
 
 def draft_of(path: Path) -> Path:
-    """Return a new name beside a path, under which to write it."""
+    """Return a new temporary path in the same directory as ``path``, under which to write its contents."""
     return path.with_name(f"{path.name}.mosaik-{os.urandom(6).hex()}.part")
 
 
 def target_of(path: Path) -> Path | None:
-    """Return the path that a draft is for, or None if this is not a draft."""
+    """Return the final path that a draft will be renamed to, or None if ``path`` is not a draft."""
     match = _DRAFT.fullmatch(path.name)
     return path.with_name(match["target"]) if match else None
 
 
 def remove_abandoned(draft: Path) -> None:
-    """Remove the other drafts of a new draft's target, and the old drafts beside it. Errors are ignored."""
+    """Delete the abandoned drafts in the directory of a newly created draft. Errors are ignored.
+
+    Another draft counts as abandoned if it has the same final path, or has not been written to for an hour.
+    """
     with suppress(OSError):
         now = draft.stat().st_mtime  # A share may have its own clock.
         for other in list(draft.parent.iterdir()):

@@ -113,19 +113,22 @@ def _lock_exclusively(descriptor: int) -> None:
 
 
 class EngineLock(_Lock):
-    """Takes over the POSIX record lock of a database library. Release it after closing the database.
+    """A lock that replaces a database library's POSIX lock on a file. Release it after closing the database.
 
-    A process loses its POSIX locks on a file when it closes *any* descriptor of that file, as a backup
-    job in the application does. Other programs then take the database for unused. A lock on the open
-    file description excludes the same programs, and lasts. Without those, as on macOS, this does nothing.
-    Windows needs none, because its locks belong to a handle.
+    A process loses its POSIX record locks on a file when it closes *any* descriptor of that file, as a backup
+    job in the application does. Other programs then assume that the database is unused. This class uses an
+    open file description (OFD) lock, which excludes the same programs but is not lost in that way. On a
+    system without OFD locks, such as macOS, this class does nothing. Windows does not need it, because its
+    locks belong to a handle.
     """
 
     def take_over(self, path: Path, start: int, length: int, *, exclusive: bool = False) -> None:
-        """Lock a range of bytes that the library has locked, and will not lock again.
+        """Replace the database library's lock on a range of bytes. The library must not lock the range again.
 
-        The two kinds of lock conflict even within a process, so the library's gives way first. A shared
-        lock leaves no gap. For an ``exclusive`` one, the library must hold another range meanwhile.
+        A POSIX lock and an open file description lock conflict even within one process, so the library's lock
+        is weakened first. If the new lock is shared, the range stays locked throughout. If it is
+        ``exclusive``, the range is unlocked for a moment, so the library must hold a lock on another range
+        meanwhile.
         """
         if sys.platform == "linux":
             import fcntl

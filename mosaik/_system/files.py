@@ -49,7 +49,7 @@ def read_at(descriptor: int, size: int, offset: int) -> bytes:
 
 
 def write_at(descriptor: int, data: bytes | bytearray, offset: int) -> int:
-    """Like `os.pwrite`, with the restriction of `read_at`."""
+    """Like `os.pwrite`, but it may move the file's position, so threads must not share the descriptor."""
     if sys.platform != "win32" and hasattr(os, "pwrite"):
         return os.pwrite(descriptor, data, offset)
     os.lseek(descriptor, offset, os.SEEK_SET)
@@ -58,7 +58,10 @@ def write_at(descriptor: int, data: bytes | bytearray, offset: int) -> int:
 
 @contextmanager
 def file_in_memory(content: bytes) -> Generator[str]:
-    """Yield a path to an anonymous file that is on no disk. Without Linux's /proc, expect `OSError`."""
+    """Yield the path of an anonymous in-memory file that holds ``content``. The file never reaches a disk.
+
+    This needs Linux's /proc. On other systems it raises `OSError`.
+    """
     if sys.platform == "linux":
         with (
             os.fdopen(os.memfd_create("mosaik"), "wb", buffering=0)

@@ -38,7 +38,10 @@ _running_hooks: Final[dict[int, RLock]] = {}
 
 
 def notice_fork() -> None:
-    """If this process is a forked child whose hooks have not run, run them, or wait until they have."""
+    """Run the functions registered with `in_forked_child`, if this is a child that has not run them yet.
+
+    If another thread is running them, wait until it has finished.
+    """
     global _started_in, _finished_in  # noqa: PLW0603 - facts about the process
     pid = os.getpid()
     if pid == _finished_in:
@@ -64,7 +67,7 @@ def in_forked_child(hook: Callable[[], object]) -> None:
 
 
 def around_fork(before: Callable[[], object], after: Callable[[], object]) -> None:
-    """Run two functions in the parent, around each fork that Python sees."""
+    """Call ``before`` and ``after`` in the parent, around each fork of which Python is notified."""
     _register_at_fork(before=before, after_in_parent=after)
 
 
@@ -105,9 +108,10 @@ atexit.register(notice_fork)
 
 
 def skip_native_exit_handlers(when: Callable[[], bool]) -> None:
-    """Make a child that is forked while `when` is true end with `_exit`, after the interpreter's shutdown.
+    """Make a child that is forked while ``when()`` is true skip the exit handlers of C libraries.
 
-    This needs glibc, whose `on_exit` handlers receive the exit status. The newest runs first.
+    The child calls `_exit` after the interpreter's shutdown. This needs glibc: its `on_exit` handlers receive
+    the exit status, and the handler that was registered last runs first.
     """
     if sys.platform == "linux":
         libc = ctypes.CDLL(None)
@@ -116,10 +120,10 @@ def skip_native_exit_handlers(when: Callable[[], bool]) -> None:
 
 
 def call_in_fork(function: Callable[[], T], timeout: float) -> T:
-    """Return the result of a function from a copy of this process, or from this one if it cannot fork.
+    """Call a function in a forked child and return its result. Without `os.fork`, call it in this process.
 
-    The result must be picklable. If the function raises or takes over `timeout` seconds, this raises
-    `ChildProcessError`.
+    The result must be picklable. If the function raises, or the child takes over `timeout` seconds, this
+    raises `ChildProcessError`.
     """
     if sys.platform != "win32" and hasattr(os, "fork"):
         return _call_in_child(os.fork, signal.SIGKILL, function, timeout)

@@ -48,7 +48,7 @@ def matching(directory: Path, pattern: str) -> list[Path]:
 
 
 def _mode_of(path: Path) -> int | None:
-    """Return None if a path leads nowhere. Raise `OSError` if that is unknown."""
+    """Return the ``st_mode`` of a path, or None if nothing is there. Raise `OSError` if that is unknown."""
     try:
         return path.stat().st_mode
     except OSError as error:
@@ -63,7 +63,7 @@ def _mode_of(path: Path) -> int | None:
 def make_directory(path: Path, sync: Callable[[Path], None] | None = None) -> None:
     """Create a directory and its missing parents durably, accessible only to their owner.
 
-    ``sync`` replaces `sync_directory`.
+    The parent of each new directory is synced with ``sync``, which defaults to `sync_directory`.
     """
     missing = [each for each in (path, *path.parents) if not exists(each)]
     for each in reversed(missing):
@@ -97,9 +97,10 @@ def is_open_at(descriptor: int, path: Path) -> bool:
 
 
 class HeldDirectory:
-    """A directory that is kept open, to tell whether it was deleted or lives on elsewhere.
+    """A directory that is kept open, so that a deletion of it can be told apart from a move or an unmount.
 
-    Windows neither moves nor deletes a directory in which a lock file is open, so there nothing is held.
+    On Windows the directory is not opened, because Windows neither moves nor deletes a directory in which a
+    lock file is open.
     """
 
     def __init__(self, path: Path) -> None:
@@ -135,7 +136,7 @@ _held_directories: weakref.WeakSet[HeldDirectory] = weakref.WeakSet()
 
 
 def _close_in_child() -> None:
-    """A forked child must not keep the parent's volume busy."""
+    """Close the parent's open directories in a forked child, so that it does not prevent an unmount."""
     for directory in list(_held_directories):
         directory.close()
 

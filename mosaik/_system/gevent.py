@@ -28,14 +28,14 @@ def has_gevent() -> bool:
 
 
 def unpatched(module: ModuleType, name: str) -> Any:
-    """Return the original of a module's attribute."""
+    """Return a module's attribute as it was before gevent patched it."""
     if has_gevent():
         return sys.modules["gevent.monkey"].get_original(module.__name__, name)
     return getattr(module, name)
 
 
 def native_rlock() -> _thread.RLock:
-    """Return a reentrant lock that native threads can share, whenever gevent patches the process."""
+    """Return a reentrant lock for native threads, which works even if gevent patches before or after."""
     lock: _thread.RLock = unpatched(_thread, "RLock")()
     return lock
 
@@ -60,9 +60,10 @@ def forget_native_thread() -> None:
 
 
 def forward_logs(when: Callable[[], bool]) -> None:
-    """Let a greenlet of the calling thread handle each record that is logged while `when` is true.
+    """Pass each record that is logged while ``when()`` is true to a greenlet of the calling thread.
 
-    The application's log handlers use gevent's locks and sockets, which belong to this thread.
+    This applies to the loggers that the client's event loop writes to. The application's log handlers use
+    gevent's locks and sockets, which belong to the calling thread, so the loop's thread must not run them.
     """
     gevent = import_module("gevent")
     hub = gevent.get_hub()
@@ -81,7 +82,7 @@ def forward_logs(when: Callable[[], bool]) -> None:
 
 
 class _WaitExpired(Exception):
-    """Ends a wait. No exception of the caller's own timeouts can be mistaken for it."""
+    """The timeout of `wait_readable`. Its own class keeps it apart from the timeouts of the caller."""
 
 
 def wait_readable(descriptor: int, timeout: float) -> bool:
@@ -96,7 +97,7 @@ def wait_readable(descriptor: int, timeout: float) -> bool:
 class Latch:
     """An event that any thread sets once, and that its creator waits for.
 
-    Unlike a `threading.Event`, it survives any interruption.
+    Unlike a `threading.Event`, it stays usable if an exception such as `KeyboardInterrupt` interrupts a wait.
     """
 
     def __init__(self) -> None:
@@ -112,7 +113,7 @@ class Latch:
             wake()
 
     def block(self, timeout: float | None = None) -> None:
-        """Stop the calling thread with all its greenlets, for at most ``timeout`` seconds."""
+        """Wait until the latch is set or ``timeout`` seconds pass, blocking this thread's greenlets too."""
         if timeout is not None:
             self._lock.acquire(timeout=timeout)
             return
@@ -121,7 +122,7 @@ class Latch:
             pass
 
     def wait(self, timeout: float | None = None) -> None:
-        """Like `block`, but let other greenlets run."""
+        """Wait until the latch is set, or for ``timeout`` seconds. Other greenlets run meanwhile."""
         if not has_gevent():
             self.block(timeout)
             return

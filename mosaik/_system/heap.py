@@ -25,11 +25,12 @@ def _find(name: str) -> Callable[..., int] | None:
 
 
 def map_large_blocks() -> None:
-    """Keep large blocks out of glibc's heaps, unless `MALLOC_MMAP_THRESHOLD_` is set.
+    """Make glibc allocate each large block with its own `mmap`, unless `MALLOC_MMAP_THRESHOLD_` is set.
 
-    By default, glibc raises the threshold to the largest block that was freed, up to 32 MiB. Such
-    blocks then fragment the heap, and each thread keeps twice that size, which `malloc_trim` leaves.
-    All threads share one heap, because it also leaves the spare bytes at the end of every other.
+    By default, glibc raises the threshold for `mmap` to the size of the largest block that was freed, up to
+    32 MiB. Large blocks then fragment the heap, and each thread's heap keeps twice that size free at its end.
+    This function also makes all threads share one heap, because `malloc_trim` does not release the free bytes
+    at the end of any heap but the main one.
     """
     mallopt = _find("mallopt")
     if mallopt is not None and "MALLOC_MMAP_THRESHOLD_" not in os.environ:

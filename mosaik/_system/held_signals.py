@@ -1,10 +1,11 @@
-"""Holds the signals that reach ``mosaik node`` before its event loop handles them.
+"""Defers the signals that reach ``mosaik node`` before its event loop can handle them.
 
-Without a handler, SIGHUP would end a node that is still importing, and PID 1 would not even get SIGTERM.
-The handler here only takes note, and `mosaik._system.signals.on_signals` delivers the note. Blocking the
-signals would do the same, but other programs inherit a blocked signal, and no handler.
+Without a handler, SIGHUP would end a node that is still importing, and PID 1 would not even get SIGTERM. The
+handler here only records the signal, which is then said to be held. `mosaik._system.signals.on_signals`
+delivers it later. Blocking the signals would defer them too, but child programs inherit a blocked signal,
+while they inherit no handler. The stop signals are SIGINT and SIGTERM, or SIGBREAK on Windows.
 
-This module is imported before the signals are held, so it imports next to nothing.
+This module is imported before the handler is installed, so it imports next to nothing.
 """
 
 import signal
@@ -25,7 +26,7 @@ _interrupting: Final[set[int]] = set()
 
 
 class StopRequested(KeyboardInterrupt):
-    """A stop signal has arrived before the node had opened anything."""
+    """Raised if SIGINT or SIGTERM arrives while the node is starting and has not opened anything yet."""
 
 
 def _hold(signum: int, _frame: object) -> None:
@@ -50,17 +51,17 @@ def holding_signals() -> Generator[None]:
 
 
 def unblock_signals() -> None:
-    """Receive SIGHUP and the stop signals, also those that have waited since before this program began.
+    """Unblock SIGHUP, SIGINT and SIGTERM, which delivers any that are pending. Install their handlers first.
 
-    The kernel drops a signal for PID 1 that has no handler yet, unless it is blocked. So the image
-    starts Python with them blocked. Install the handlers first.
+    The kernel drops a signal for PID 1 that has no handler yet, unless the signal is blocked. So mosaik's
+    container image starts Python with these signals blocked.
     """
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, (*_STOPS, *_HANGUPS))
 
 
 def take_held(signum: int) -> bool:
-    """Return True, once, if this signal has been held."""
+    """Return True if this signal arrived while signals were deferred, and clear the record of it."""
     is_held = signum in _held
     _held.discard(signum)
     return is_held
@@ -68,7 +69,7 @@ def take_held(signum: int) -> bool:
 
 @contextmanager
 def stoppable() -> Generator[None]:
-    """Raise `StopRequested` at a stop signal that is held already, or arrives within the block."""
+    """Raise `StopRequested` if SIGINT or SIGTERM was deferred before the block, or arrives within it."""
     try:
         _interrupting.update(_STOPS)
         if _held.intersection(_STOPS):

@@ -1,6 +1,7 @@
 """Finding the process that holds a lock file or listens on a port.
 
-The answer only words a message and decides whether to wait. It never decides who gets the resource.
+The result is used only to word an error message and to decide whether to wait. It never decides who gets the
+resource.
 
 Linux lists the descriptors of each process in ``/proc``, with their locks. That is exact, unlike the
 process id in a lock file: that one may be stale, be from another container, or name a parent whose forked
@@ -38,7 +39,10 @@ class Holder(NamedTuple):
 
 
 class Held(Exception):
-    """A lock file, a port or a store is in use. It is the cause of the error that the user gets."""
+    """Says which process is using a lock file, a port or a store.
+
+    It is attached as the ``__cause__`` of the error that the user gets.
+    """
 
     def __init__(self, resource: str, holder: Holder) -> None:
         super().__init__(str(holder))
@@ -70,7 +74,7 @@ def lock_holder(path: Path, noted: int | None) -> Holder:
 
 
 def port_holder(host: str, port: int) -> Holder:
-    """Return the process whose listening socket is in the way of an IP address. This call blocks."""
+    """Return the process whose listening socket occupies this IP address and port. This call blocks."""
     sockets = set(_listening_sockets(ip_address(host), port))
     found = _find(lambda descriptor: descriptor.readlink().name in sockets) if sockets else None
     return found or Holder()
@@ -95,7 +99,11 @@ def _covers(one: IPv4Address | IPv6Address, other: IPv4Address | IPv6Address) ->
 
 
 def _find(matches: Callable[[Path], bool], likely: int | None = None) -> Holder | None:
-    """Return a process with a matching descriptor. Prefer an ancestor to the children that share it."""
+    """Return a process that has an open descriptor which ``matches`` accepts, or None.
+
+    The ancestors of this process are searched first, because their children may have inherited the
+    descriptor. The process with the id ``likely`` is searched before the remaining ones.
+    """
     if not _HAS_PROC:
         return None
     with suppress(OSError):  # /proc is not mounted

@@ -25,7 +25,10 @@ class Start(NamedTuple):
 
 @cache
 def at_start() -> Start:
-    """Return the state at the first call, which must come before any signal handler is installed."""
+    """Return which signals this process ignored at its start, and whether it had a terminal.
+
+    The result of the first call is cached, so that call must come before any signal handler is installed.
+    """
     ignored = {each for each in signal.valid_signals() if signal.getsignal(each) is signal.SIG_IGN}
     if sys.platform != "win32":
         ignored -= {signal.SIGPIPE, signal.SIGXFSZ}  # Python ignores these before any code runs.
@@ -33,7 +36,7 @@ def at_start() -> Start:
 
 
 def has_terminal() -> bool:
-    """Return True if this process has a controlling terminal that is not closed. Never on Windows."""
+    """Return True if this process has a controlling terminal that is still open. On Windows, return False."""
     if sys.platform != "win32":
         try:
             os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
@@ -57,7 +60,7 @@ def inherited_descriptors() -> list[int]:
 
 
 def release_descriptors(descriptors: Iterable[int]) -> None:
-    """Give up these descriptors, except standard error. Their numbers then lead to the null device."""
+    """Close the files behind these descriptors, except stderr, by redirecting each to the null device."""
     with open(os.devnull, "r+b", buffering=0) as null:
         for descriptor in descriptors:
             if descriptor != _STDERR:
@@ -65,12 +68,16 @@ def release_descriptors(descriptors: Iterable[int]) -> None:
 
 
 def without_sockets(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment for a child that gets none of the init system's sockets."""
+    """Return the environment without the ``LISTEN_*`` variables, which announce systemd's sockets."""
     return {name: value for name, value in environ.items() if name not in _SOCKET_VARIABLES}
 
 
 def without_coerced_locale(environ: Mapping[str, str]) -> dict[str, str]:
-    """Undo the ``LC_CTYPE`` that Python sets if the locale is C (PEP 538). Only Linux tells of it."""
+    """Return the environment with ``LC_CTYPE`` as it was when this process was started.
+
+    Python sets that variable itself if the locale is C (PEP 538). Only Linux keeps the original value, so on
+    other systems the environment is returned unchanged.
+    """
     restored = dict(environ)
     with suppress(OSError), open("/proc/self/environ", "rb") as file:
         variables = os.fsdecode(file.read()).split("\0")

@@ -1,4 +1,7 @@
-"""The host's network interfaces. Linux is asked directly, because only it tells which have a carrier."""
+"""The host's network interfaces and their addresses.
+
+On Linux the kernel is asked directly, because only it reports which interfaces have a carrier (a live link).
+"""
 
 import socket
 import struct

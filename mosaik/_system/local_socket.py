@@ -34,7 +34,10 @@ def _new_socket() -> socket.socket:
 
 
 def listen(name: str) -> socket.socket:
-    """Return a non-blocking listener. Raises `OSError`, as if another process has the name."""
+    """Return a non-blocking socket that listens under a name.
+
+    Raises `OSError`, for example if another process already uses the name.
+    """
     listener, address = _new_socket(), _address(name)
     try:
         if not _IS_ABSTRACT:

@@ -1,4 +1,7 @@
-"""Small files that tell other processes whether their writer still stands by them. Linux only.
+"""Small files whose contents are valid only while the process that wrote them holds a lock on them.
+
+A follower uses them to tell the application's workers on its host which Raft term it is in; see
+`mosaik.replica.witness`. They work only on Linux.
 
 Theory of operation
 -------------------
@@ -40,10 +43,10 @@ if sys.platform == "linux":
 
 
 class LockedFile:
-    """A file that is open for reading. Threads may share it.
+    """The reader's handle of a file whose contents are valid only while its writer locks it.
 
-    Only the last reference closes it. Otherwise one thread could read this file, and then test the lock of
-    a newer one that has got the same descriptor.
+    Threads may share the handle, so it is closed only when the last reference to it is gone. Otherwise one
+    thread could read this file, and then test the lock of a newer file that has got the same descriptor.
     """
 
     __slots__ = ("_descriptor",)
@@ -65,7 +68,7 @@ class LockedFile:
             raise _unsupported()
 
     def is_locked(self) -> bool:
-        """Return True if the writer is alive, and has not withdrawn the file. Raises `OSError`."""
+        """Return True if the writer still locks the file, so that it is valid. Raises `OSError`."""
         if sys.platform == "linux":
             return fcntl.fcntl(self._descriptor, _F_OFD_GETLK, _PROBE).startswith(_LOCKED)
         else:
@@ -73,15 +76,16 @@ class LockedFile:
 
 
 class LockedFiles(NamedTuple):
-    """A directory that only the user with the id ``owner`` writes to."""
+    """A directory of locked files, to which only the user with the id ``owner`` writes."""
 
     path: str
     owner: int
 
     def publish(self, name: str, content: bytes) -> Callable[[], None]:
-        """Put a new locked file under a name, or raise `OSError`. Return the function that withdraws it.
+        """Create and lock a file with this name and content, or raise `OSError`.
 
-        That function never fails, and must be called once.
+        Return a function that unlocks and deletes the file, which tells readers that the content is no longer
+        valid. That function never fails, and must be called once.
         """
         if sys.platform == "linux":
             # The file is private until it is locked, so that no reader's lock can be in the way.

@@ -1,6 +1,7 @@
-"""Whether a file system keeps its files through a reboot, and when a container is replaced.
+"""Finds out whether a file system loses its files at a reboot, or when its container is replaced.
 
-Only Linux tells. Every file system of another system counts as a disk, and so does one of an unknown type.
+Only Linux reports the type of a file system. On other systems, and for an unknown type, the file system is
+assumed to be a durable disk.
 """
 
 import os
@@ -21,7 +22,7 @@ _EPHEMERAL: Final = {
 
 
 def ephemeral_file_system(directory: Path) -> str:
-    """Name the file system of a directory if it does not last, such as "tmpfs". Otherwise return ""."""
+    """Return a name such as "tmpfs" if a directory's file system is not durable, or else an empty string."""
     if os.environ.get(ASSUME_DISK_VARIABLE) == "1":
         return ""
     if sys.platform == "linux":

@@ -14,7 +14,10 @@ def adopt_orphans() -> None:
 
 
 def reap_orphans(awaited: Container[int]) -> None:
-    """Collect the children that have exited. Stop at one whose status another thread is about to take."""
+    """Collect the exit status of the children that have exited, so that they do not remain as zombies.
+
+    Stop at a child whose id is in ``awaited``, because another thread is waiting for that child's status.
+    """
     if sys.platform == "linux":
         with suppress(ChildProcessError):
             while child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):

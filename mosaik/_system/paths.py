@@ -25,5 +25,5 @@ def from_url_path(text: str) -> Path:
 
 
 def to_local_text(text: str) -> str:
-    """Like `from_url_path`, but leave text without a drive exactly as it is."""
+    """Convert the path of a URL to a local path as a string. Only a path with a Windows drive is changed."""
     return str(Path(text[1:])) if starts_with_drive(text[1:]) else text

@@ -20,7 +20,10 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 class ModeAccess(NamedTuple):
-    """A file's mode and owner. ``is_shared`` is True if a group of this process can read it."""
+    """Who can access a file on POSIX: its mode, its owner's user id, and the user id of this process.
+
+    ``is_shared`` is True if the file's Unix group may read it, and this process belongs to that group.
+    """
 
     mode: int
     owner: int
@@ -29,7 +32,10 @@ class ModeAccess(NamedTuple):
 
 
 class ListedAccess(NamedTuple):
-    """The SIDs that can read or write a file, apart from this user and the administrators."""
+    """Who can access a file on Windows, as security identifiers (SIDs) from its access control list.
+
+    ``readers`` and ``writers`` leave out this user, the system and the administrators.
+    """
 
     readers: frozenset[str]
     writers: frozenset[str]
@@ -54,12 +60,12 @@ def read_access(descriptor: int) -> ModeAccess | ListedAccess:
 
 
 def is_private(path: Path) -> bool:
-    """Return True if a file's mode gives nothing to other users. On Windows a mode says nothing."""
+    """Return True if a file's mode gives other users no access. On Windows, always return True."""
     return sys.platform == "win32" or not path.stat().st_mode & _OTHERS
 
 
 def make_private(path: Path) -> bool:
-    """Take away what a file's mode gives to other users. Return False if it stays as it was."""
+    """Remove a file's permissions for its group and for other users. Return True if it is now private."""
     with suppress(
         OSError
     ):  # Only the owner may change it, and some file systems ignore the change.

@@ -1,4 +1,4 @@
-"""TCP ports for processes that start later, which tests that run in parallel do not share."""
+"""Finds free TCP ports for processes that start later, so that parallel tests never get the same port."""
 
 import errno
 import os
@@ -54,7 +54,11 @@ def _unique_ports(_pid: int) -> Iterator[int]:
 
 
 def _claim_block() -> range:
-    """Claim a block until this process exits, by holding the UDP port with its first number."""
+    """Reserve a range of 200 TCP ports for this process until it exits, and return the range.
+
+    The reservation is a UDP socket that is bound to the first port of the range, which no other process can
+    then bind.
+    """
     for first in random.SystemRandom().sample(_BLOCKS, len(_BLOCKS)):
         with socket.socket(type=socket.SOCK_DGRAM) as claim, suppress(OSError):
             claim.bind(("127.0.0.1", first))

@@ -1,7 +1,8 @@
-"""A command whose processes all end with this one, even if this one is killed.
+"""Runs a command so that all its processes end when this process does, even if this process is killed.
 
-On POSIX, the command gets a session of its own, and a `watchdog` process kills that session when it sees
-a pipe close. On Windows, the command is put into a job object, which the kernel ends with its last handle.
+On POSIX, the command gets a session of its own, and a `watchdog` process kills that session when its pipe
+from this process closes. On Windows, the command is put into a job object, whose processes the kernel kills
+when the last handle of the job is closed.
 """
 
 import asyncio
@@ -44,7 +45,7 @@ if sys.platform == "win32":
             cwd: str | None = None,
             stdio: int | None = None,
         ) -> subprocess.Popen[bytes]:
-            """Start the command, and leave signals to the caller. ``stdio`` is its input and output."""
+            """Start the command without handling any signals. ``stdio`` is used as its stdin and stdout."""
             # It must start no child before it is in the job.
             process = subprocess.Popen(
                 command,
@@ -64,7 +65,7 @@ if sys.platform == "win32":
             return process
 
         def spawn_worker(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
-            """Start a command that does nothing before its first input. Its input and output are pipes."""
+            """Start a command with pipes as its stdin and stdout. It must stay idle until it gets input."""
             return self.spawn(command, os.environ, stdio=subprocess.PIPE)
 
         def is_running(self) -> bool:
@@ -121,7 +122,7 @@ else:
             cwd: str | None = None,
             stdio: int | None = None,
         ) -> subprocess.Popen[bytes]:
-            """Start the command, and leave signals to the caller. ``stdio`` is its input and output."""
+            """Start the command without forwarding signals to it. ``stdio`` is its stdin and stdout."""
             assert self._watchdog.stdin is not None
             pipe = self._watchdog.stdin.fileno()
             # The command registers itself, because this process may be killed right after the fork.
@@ -138,9 +139,10 @@ else:
             return process
 
         def spawn_worker(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
-            """Start a command that does nothing before its first input. Its input and output are pipes.
+            """Start a command with pipes as its stdin and stdout. It must stay idle until it gets input.
 
-            Unlike `spawn`, this runs no Python code after the fork, so a node with threads can use it.
+            The watchdog learns of the command only after the start, and cannot kill it before. In return, and
+            unlike `spawn`, this runs no Python code after the fork, so a node with threads can use it.
             """
             assert self._watchdog.stdin is not None
             pipe = self._watchdog.stdin.fileno()

@@ -54,9 +54,9 @@ else:
 
 @contextmanager
 def interruptible(handler: Callable[[], None]) -> Generator[Callable[[], None]]:
-    """Yield a function with which another thread makes this one run ``handler``, even while it waits.
+    """Yield a function that other threads can call to make this thread run ``handler``, even while it waits.
 
-    The function does nothing on Windows, or if this is not the main thread.
+    The function sends this thread SIGUSR1. It does nothing on Windows, or if this is not the main thread.
     """
     if sys.platform != "win32" and current_thread() is main_thread():
         thread = get_ident()
@@ -86,12 +86,15 @@ async def start_process(
 
 
 def is_killed_by(pid: int, signum: int) -> bool:
-    """Return True if a process neither handles, ignores nor blocks a signal. Only Linux tells of it."""
+    """Return True if a process neither handles, ignores nor blocks a signal.
+
+    Only Linux reports that, so on other systems the result is False.
+    """
     return _masks_contain(pid, signum, b"SigCgt:", b"SigIgn:", b"SigBlk:") is False
 
 
 def ignores_signal(pid: int, signum: int) -> bool:
-    """Return True if a process ignores a signal. Only Linux tells of it."""
+    """Return True if a process ignores a signal. Except on Linux, that is unknown and the result is False."""
     return _masks_contain(pid, signum, b"SigIgn:") is True
 
 

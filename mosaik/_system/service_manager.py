@@ -1,11 +1,12 @@
 """What a process tells systemd: its state, as in sd_notify(3), and the priority of its log lines.
 
-Without systemd's variables in the environment, all of this does nothing. A thread extends the timeouts,
-because an import or the application's ``setup`` occupies the main thread for as long as it takes. No
-limit could tell a hang from a large store, which would then be killed at each start. So the log tells of a
-long wait, and a stop ends the extensions.
+Without systemd's variables in the environment, all of this does nothing. While the node starts or reloads, a
+thread keeps asking systemd to extend its timeout. A thread is needed because an import or the application's
+``setup`` occupies the main thread for as long as it takes. The extensions have no limit, because no limit
+could tell a hang from opening a large store, and the node would then be killed at each start. Instead, a long
+wait is logged as a warning, and a request to stop ends the extensions.
 
-This module is imported before the slow ones, so that it can extend the timeout for them.
+This module is imported before the slow modules, so that it can extend the timeout for their import.
 """
 
 import os
@@ -30,7 +31,7 @@ _STDERR: Final = 2
 
 
 class _ServiceManager:
-    """The manager that has started this process."""
+    """The connection to the service manager (systemd) that has started this process."""
 
     def __init__(self, address: str = "") -> None:
         self._address = address
@@ -39,7 +40,10 @@ class _ServiceManager:
 
     @contextmanager
     def attached(self) -> Generator[None]:
-        """Take ``NOTIFY_SOCKET`` away from child processes, and extend the timeout until `ready`."""
+        """Report to systemd while the block runs, and extend its start timeout until `ready` is called.
+
+        ``NOTIFY_SOCKET`` is removed from the environment, so that child processes do not inherit it.
+        """
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
         self._is_stopping = False
         self._has_started = self._extend_timeout("start")
@@ -50,17 +54,20 @@ class _ServiceManager:
             self._address = ""
 
     def ready(self) -> None:
-        """Say that the start is complete. This call may block."""
+        """Tell systemd that the node has finished starting. This call may block."""
         self._has_started.set()
         self._send("READY=1")
 
     def stopping(self) -> None:
-        """Extend no further timeout. The manager would apply that to the stop, and never kill."""
+        """Stop extending systemd's timeout, because the node was asked to stop.
+
+        systemd would apply further extensions to its stop timeout, and so never kill a node that hangs.
+        """
         self._is_stopping = True
 
     @contextmanager
     def extending_timeout(self, activity: str) -> Generator[None]:
-        """Keep the manager waiting for as long as the block takes. ``activity`` names it in the log."""
+        """Keep extending systemd's timeout while the block runs. ``activity`` names the block in warnings."""
         is_done = self._extend_timeout(activity)
         try:
             yield
@@ -68,7 +75,7 @@ class _ServiceManager:
             is_done.set()
 
     def _extend_timeout(self, activity: str) -> Event:
-        """Return the event that ends the extensions."""
+        """Start a thread that keeps extending systemd's timeout. Return an event that stops the thread."""
         is_done = Event()
 
         def extend() -> None:
@@ -96,9 +103,10 @@ service_manager: Final = _ServiceManager()
 
 
 def extending_application_timeout(activity: str) -> AbstractContextManager[None]:
-    """Extend the timeout of an application that embeds a node. It keeps its variable, and reports readiness.
+    """Return a context manager that keeps extending systemd's timeout for an application that embeds a node.
 
-    Under ``mosaik node`` this does nothing, because `service_manager` has taken the variable.
+    ``NOTIFY_SOCKET`` stays in the environment, and the application reports its readiness itself. Under
+    ``mosaik node`` this does nothing, because `service_manager` has removed that variable.
     """
     return _ServiceManager(os.environ.get("NOTIFY_SOCKET", "")).extending_timeout(activity)
 
@@ -115,7 +123,11 @@ def _warn_of_wait(activity: str, seconds: float) -> None:
 
 
 def is_journal() -> bool:
-    """Return True if standard error leads to the journal. The variable alone outlives a redirection."""
+    """Return True if standard error is connected to systemd's journal.
+
+    ``JOURNAL_STREAM`` stays set after a redirection, so its device and inode are compared with standard
+    error's.
+    """
     with suppress(OSError):
         status = os.fstat(_STDERR)
         return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
@@ -123,11 +135,14 @@ def is_journal() -> bool:
 
 
 def with_priority(text: str, level: int) -> str:
-    """Mark each line with a level of `logging`, because the journal makes a record of each."""
+    """Prefix each line with the syslog priority for a `logging` level, such as ``<3>`` for an error.
+
+    Every line needs the prefix, because systemd's journal makes a separate record of each line.
+    """
     priority = next((value for least, value in _PRIORITIES.items() if level >= least), 7)
     return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
 
 
 def for_stderr(text: str, level: int) -> str:
-    """Return the text `with_priority` if standard error leads to the journal, and otherwise as it is."""
+    """Return the text with a syslog priority on each line if stderr is the journal, or else unchanged."""
     return with_priority(text, level) if is_journal() else text

@@ -14,7 +14,11 @@ _RETRY_DELAY: Final = 0.002
 
 
 def when_unused(access: Callable[[], T]) -> T:
-    """Read or replace a small file. Windows denies either during the other, so retry for a moment there."""
+    """Call ``access``, which reads or replaces a small file, and return its result.
+
+    Windows refuses to replace a file that is being read, and to read one that is being replaced. So on
+    Windows, a `PermissionError` is retried for about two seconds.
+    """
     for _ in range(_RETRIES if OPEN_FILES_ARE_PINNED else 0):
         try:
             return access()

@@ -25,7 +25,10 @@ def is_shortage(error: BaseException) -> bool:
 
 
 def may_be_shortage(error: BaseException) -> bool:
-    """Like `is_shortage`, but also True while descriptors are scarce. SQLite does not name the cause."""
+    """Return True if `is_shortage` does, or if this process has almost run out of file descriptors.
+
+    The second test is needed because SQLite's errors do not say that the descriptors ran out.
+    """
     try:
         with ExitStack() as opened:
             for _ in range(_SPARE_DESCRIPTORS):

@@ -43,7 +43,10 @@ STOP_SIGNALS: Final = (signal.SIGINT, _TERMINATE)
 def on_signals(
     loop: AbstractEventLoop, signums: Iterable[int], callback: Callable[[], object]
 ) -> None:
-    """Run a callback on the main thread's loop whenever one of the signals arrives, or has been held."""
+    """Run a callback on the main thread's event loop whenever one of the signals arrives.
+
+    The callback also runs for a signal that arrived earlier, and that `mosaik._system.held_signals` deferred.
+    """
 
     def schedule(*_: object) -> None:
         with suppress(RuntimeError):  # The loop is closed, and the process is about to exit.
@@ -59,7 +62,7 @@ def on_signals(
 
 
 def ignore_signals(signums: Iterable[int]) -> None:
-    """Do nothing at these signals. Unlike `SIG_IGN`, that is not passed on to other programs."""
+    """Install a handler that does nothing for these signals. Unlike `SIG_IGN`, children do not inherit it."""
     for signum in signums:
         signal.signal(signum, lambda _signum, _frame: None)
 
@@ -101,7 +104,10 @@ def interrupted_by_sigterm() -> Generator[None]:
 
 @contextmanager
 def interrupted_at_once() -> Generator[None]:
-    """Let Ctrl-C end a blocking call under `asyncio.run`, which would only cancel the task afterwards."""
+    """Make Ctrl-C raise `KeyboardInterrupt` immediately within the block, even under `asyncio.run`.
+
+    `asyncio.run` would only cancel its task, which has no effect until a blocking call has returned.
+    """
     with ExitStack() as stack:
         with suppress(ValueError):  # Only the main thread handles signals.
             previous = signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -111,7 +117,10 @@ def interrupted_at_once() -> Generator[None]:
 
 @contextmanager
 def deferring_interrupt() -> Generator[Callable[[], None]]:
-    """Hold the first Ctrl-C until the block calls the given function, or ends. A second acts at once."""
+    """Defer the `KeyboardInterrupt` of the first Ctrl-C until the block calls the yielded function, or ends.
+
+    A second Ctrl-C raises it immediately.
+    """
     is_interrupted = False
 
     def raise_if_interrupted() -> None:

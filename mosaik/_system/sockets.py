@@ -30,16 +30,20 @@ def system_message(error: OSError) -> str:
 
 
 def allow_rebinding(listener: socket.socket) -> None:
-    """Let a socket bind to a port that only closed connections still occupy.
+    """Set ``SO_REUSEADDR``, so that a socket can bind to a port that only closed connections still occupy.
 
-    Windows allows that anyway. There the option would let two nodes listen on one port.
+    On Windows this does nothing. Windows allows such a bind anyway, and the option would let two nodes listen
+    on one port.
     """
     if sys.platform != "win32":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
 def has_hung_up(sock: socket.socket) -> bool:
-    """Return True if the peer has closed its end. Only Linux shows that while data is unread."""
+    """Return True if the peer has closed its end, even if data is still unread.
+
+    Only Linux reports that, so on other systems the result is False.
+    """
     if sys.platform == "linux" and hasattr(select, "POLLRDHUP"):
         poll = select.poll()
         poll.register(sock, select.POLLRDHUP)
@@ -50,10 +54,12 @@ def has_hung_up(sock: socket.socket) -> bool:
 def watch_readable(
     loop: asyncio.AbstractEventLoop, sock: socket.socket, callback: Callable[[], object]
 ) -> Callable[[], object]:
-    """Like `loop.add_reader`. Return the undo function, which must be called before the socket is closed.
+    """Call ``callback`` whenever a socket is readable, like `loop.add_reader`.
 
-    Windows' default loop cannot report readiness, so there the socket is polled. That suits the start of a
-    connection, but not its traffic.
+    Return a function that stops the calls. It must be called before the socket is closed.
+
+    Windows' default loop cannot report readiness, so there the socket is polled. That is fast enough while a
+    connection is being set up, but not for its regular traffic.
     """
     descriptor = sock.fileno()
     try:
@@ -86,7 +92,7 @@ class Readability:
             self._poll = poll.poll
 
     def wait(self, timeout: float) -> bool:
-        """Return False if ``timeout`` seconds pass first."""
+        """Wait until the socket is readable and return True, or return False after ``timeout`` seconds."""
         if has_gevent():
             return wait_readable(self._descriptor, timeout)
         if self._poll is None:

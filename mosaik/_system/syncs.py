@@ -1,4 +1,4 @@
-"""Syncs that reach the medium, and the writes and renames that end with one.
+"""Syncing files and directories so that they survive a power loss, and writes and renames that do so.
 
 Syncing a file makes its contents durable, but not its name. A new or renamed file survives a power
 loss only after its directory has been synced too.
@@ -53,7 +53,10 @@ def sync_data(descriptor: int) -> None:
 
 
 def _try_full_sync(descriptor: int) -> bool:
-    """Return False if there is no ``F_FULLFSYNC``. A failure is raised: a second sync could hide it."""
+    """Sync a file with macOS's ``F_FULLFSYNC``. Return False if the system or the file system lacks that.
+
+    Any other error is raised, because a fallback to `fsync` could report success and hide the failure.
+    """
     if sys.platform != "win32" and _FULL_SYNC is not None:
         import fcntl
 
@@ -89,7 +92,10 @@ def sync_directory(path: Path) -> None:
 
 
 def sync_output_directory(path: Path) -> None:
-    """Like `sync_directory`, but only warn if the file system lacks it. A store must not use this."""
+    """Sync a directory, but only log a warning if its file system cannot sync directories.
+
+    This is for the output of tools, such as backups and exports. A log store must use `sync_directory`.
+    """
     try:
         sync_directory(path)
     except DirectorySyncUnsupported:

@@ -1,9 +1,9 @@
-"""Tells the SIGHUP of a terminal that was closed from one that asks for a reload.
+"""Distinguishes the SIGHUP that a closed terminal causes from a SIGHUP that asks for a reload.
 
-The signals look alike, and either may come from a shell. But only the first kind comes with the loss of
-the controlling terminal. The order varies: some emulators signal the shell first, and close the terminal
+The signals look alike, and either may come from a shell. But only the first kind comes with the loss of the
+controlling terminal. The order varies: some emulators signal the shell first, and close the terminal
 afterwards. So a process ends if the two happen within a few seconds of each other. A process that loses its
-terminal without a signal, as after ``disown``, runs on, and later signals are reloads again.
+terminal without a signal, as after ``disown``, keeps running, and later signals are reloads again.
 """
 
 import asyncio

@@ -4,7 +4,7 @@ import sys
 
 
 def thread_waits() -> int:
-    """Return how often the calling thread has gone to sleep, or 0 if the system does not tell."""
+    """Return the calling thread's number of voluntary context switches. Except on Linux, return 0."""
     if sys.platform == "linux":
         import resource
 

@@ -1,4 +1,7 @@
-"""Users and the files that they own. Windows has no root whose files would lock other users out."""
+"""Helpers for Unix users and the files that they own.
+
+On Unix, a file that root creates can lock other users out. Windows has no such root user.
+"""
 
 import os
 import sys

@@ -1,4 +1,6 @@
-"""The process that kills a `ProcessTree` on POSIX when its owner ends or is killed.
+"""A helper process that kills a command and its descendants (a `ProcessTree`) when their parent ends.
+
+It is used on POSIX, and works even if the parent is killed.
 
 It reads the id of the command's session from standard input, and kills the session when the input ends.
 

@@ -105,7 +105,7 @@ if sys.platform == "win32":
             raise BlockingIOError if code == _LOCK_VIOLATION else ctypes.WinError(code)
 
     def create_private_directory(path: str) -> None:
-        """Create a directory for this user only. Files that any library creates in it inherit that."""
+        """Create a directory that is private to this user. Files that are created in it are private too."""
         with _only_this_user(inheritance="OICI") as attributes:
             _require(_create_directory(_checked(path), attributes), path)
 
@@ -176,7 +176,10 @@ if sys.platform == "win32":
 
     @contextmanager
     def _only_this_user(inheritance: str = "") -> Generator[object]:
-        """Yield attributes that admit this user and, like root elsewhere, the system and administrators."""
+        """Yield security attributes that give access only to this user, the system and the administrators.
+
+        The system and the administrators correspond to root on Unix.
+        """
         entries = "".join(f"(A;{inheritance};FA;;;{each})" for each in (this_user(), "SY", "BA"))
         parsed = LPVOID()
         # "P" keeps the parent directory's entries out.

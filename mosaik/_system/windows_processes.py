@@ -48,7 +48,7 @@ def wait_for_exit(pid: int) -> None:
 
 
 def set_suspended(pid: int, *, suspended: bool) -> None:
-    """Raise or lower the suspend count of each thread of a process."""
+    """Suspend or resume all threads of a process. On Windows, each suspension needs its own resume."""
     call = _ntdll.NtSuspendProcess if suspended else _ntdll.NtResumeProcess
     with _opened(pid, _SUSPEND_RESUME) as process:
         if status := call(process):
@@ -56,7 +56,10 @@ def set_suspended(pid: int, *, suspended: bool) -> None:
 
 
 class Job:
-    """Processes and their descendants, which the kernel kills at `close` or when this process ends."""
+    """A Windows job object: a set of processes, which includes their descendants.
+
+    The kernel kills them all at `close`, or when this process ends.
+    """
 
     def __init__(self) -> None:
         self._handle = ctypes.c_void_p(_checked(_kernel32.CreateJobObjectW(None, None)))

@@ -1,4 +1,4 @@
-"""What a node and the child processes of its tasks must know of each other's code."""
+"""What a node and the child processes that run its tasks share about their code: setup and module files."""
 
 import os
 import sys

@@ -45,15 +45,19 @@ class Stamp(NamedTuple):
 
 
 class Baseline(NamedTuple):
-    """The time at which a release was in place, and the inode of each directory that modules come from."""
+    """The moment at which the running code was deployed, to recognize files that have changed since.
+
+    ``roots`` has the inode that each directory from which modules are imported had at ``time_ns``.
+    """
 
     time_ns: int
     roots: dict[str, int]
 
     def is_older_than(self, path: str) -> bool:
-        """Return True if the file was written after this object's time, or its root directory has changed.
+        """Return True if the file is newer than this baseline, and so may not be the deployed version.
 
-        A root has changed if it was replaced, or if its link now points elsewhere.
+        That is so if it was written after ``time_ns``, or if its import directory was replaced or is a link
+        that now points elsewhere.
         """
         stamp = stamp_of(path)
         return self.time_ns <= stamp.written_ns <= time.time_ns() or any(
@@ -63,7 +67,11 @@ class Baseline(NamedTuple):
 
 
 class Release(NamedTuple):
-    """The code of a node. ``files`` has each known digest, with a stamp at which the file had it."""
+    """Describes the code that a node runs, so that its child processes can check what they import.
+
+    ``files`` maps each known path to the digest of its content, with the file's metadata (`Stamp`) when it
+    had that content, or None if that is unknown.
+    """
 
     baseline: Baseline
     files: dict[str, tuple[Stamp | None, bytes]]
@@ -77,12 +85,13 @@ class Release(NamedTuple):
 
 
 class CodeFiles:
-    """The code of this process. Create it before or while the application is imported.
+    """Tracks the source files of this process, to detect when they change on disk.
 
-    Its methods block, unless they say otherwise.
+    Create it before or while the application is imported. Its methods block, unless they say otherwise.
 
     Args:
-        directory: The working directory, with the links by which it was entered, if the process follows them.
+        directory: The path of the working directory with its symbolic links unresolved, if the process
+            follows those links to new code.
     """
 
     #: The instance of a process that can be reloaded. Elsewhere, each machine has its own.
@@ -103,7 +112,10 @@ class CodeFiles:
 
     @classmethod
     def around(cls, module: str) -> "CodeFiles":
-        """Return the files for a machine that this module is defining. It reads none yet."""
+        """Return a `CodeFiles` that also tracks the package of ``module``, which defines a state machine.
+
+        This reads no file yet.
+        """
         files = cls.of_process or cls()
         if path := getattr(sys.modules.get(module), "__file__", None):
             top = os.path.abspath(path).removesuffix(os.sep + "__init__.py")
@@ -127,7 +139,7 @@ class CodeFiles:
             return changed
 
     def release(self) -> Release:
-        """Return what a child process may import."""
+        """Return a description of the running code, against which a child process checks its imports."""
         with self._lock:
             self._record_imports()
             files: dict[str, tuple[Stamp | None, bytes]] = {}
@@ -138,7 +150,10 @@ class CodeFiles:
             return Release(self.baseline, files)
 
     def accept(self) -> None:
-        """Deploy the files that nothing has imported yet. Call it if a `scan` has found no change."""
+        """Accept the present content of all files that are not imported yet as part of the running code.
+
+        Call this if `scan` has found no change among the imported files.
+        """
         with self._lock:
             self.baseline = Baseline(time.time_ns(), _inodes_of([*self.baseline.roots]))
             self._importable.clear()
@@ -222,7 +237,10 @@ def _walk(top: str) -> Iterator[os.DirEntry[str]]:
 
 
 def _discard_bytecode(path: str) -> None:
-    """Python would use it after an edit that keeps the file's size and its time in whole seconds."""
+    """Delete the cached bytecode of a source file that has changed.
+
+    Python would still use the cache after an edit that keeps the file's size and its time in whole seconds.
+    """
     with suppress(OSError):
         os.unlink(cache_from_source(path))
 

@@ -23,7 +23,10 @@ def own_distribution() -> Distribution | None:
 
 
 def is_own(point: EntryPoint) -> bool:
-    """Return whether any release of mosaik has registered the entry point. A remnant may lack its name."""
+    """Return whether any release of mosaik has registered the entry point.
+
+    The package name may be empty, because metadata left by an interrupted upgrade may lack it.
+    """
     return point.value.startswith("mosaik.") and _field(point.dist, "Name") in {_NAME, ""}
 
 

@@ -20,7 +20,10 @@ def reraise_interruption(error: BaseException) -> None:
 
 
 def _is_handler(frame: FrameType, caller: FrameType) -> bool:
-    """Return True if a function got a number and its caller's frame, as Python passes them to a handler."""
+    """Return True if a frame looks like a signal handler that has interrupted ``caller``.
+
+    Python passes a handler the signal's number and the interrupted frame, so this looks for those arguments.
+    """
     names, variadic, _, values = getargvalues(frame)
     arguments = [*map(values.get, names)]
     if variadic and type(values.get(variadic)) is tuple:

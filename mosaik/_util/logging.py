@@ -18,7 +18,10 @@ _CHAIN_SEPARATORS: Final = (
 
 
 def get_logger(name: str) -> logging.Logger:
-    """Return the logger with this name. A filter covers no child logger, so each one gets its own."""
+    """Return the logger with this name, with a filter that escapes control characters in messages.
+
+    A logger's filter does not apply to its children, so each logger needs its own.
+    """
     logger = logging.getLogger(name)
     logger.addFilter(_escape)  # A second call adds nothing.
     return logger
@@ -81,7 +84,10 @@ def _format_traceback(error: BaseException) -> str:
 
 
 class RecentFailures:
-    """The kinds of failure that were logged lately. A traceback costs as much as dozens of commands."""
+    """Remembers which kinds of failure were logged in the current interval, so each is logged only once.
+
+    Logging a traceback costs as much as running dozens of commands.
+    """
 
     def __init__(self, clock: Callable[[], float], interval: float = 1.0) -> None:
         self._clock = clock

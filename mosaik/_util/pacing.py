@@ -1,4 +1,4 @@
-"""The pace of retries, of bulk data, and of work that unauthenticated peers can cause."""
+"""Helpers that limit the rate of retries, of bulk data, and of work that unauthenticated peers can cause."""
 
 import asyncio
 import math
@@ -36,12 +36,15 @@ class Backoff:
 
 
 def pause_after(waited: float) -> float:
-    """Return the seconds until the next attempt of a call that has waited for ``waited`` seconds."""
+    """Return the seconds to pause before retrying a call that has waited ``waited`` seconds so far."""
     return min(max(waited / 2, 0.02), 0.5)
 
 
 class Budget:
-    """A share of the event loop's time. Up to ``burst`` seconds of unused time can be spent at once."""
+    """Limits some kind of work to a fraction, ``share``, of the event loop's time.
+
+    Unused time accumulates up to ``burst`` seconds, which can be spent at once.
+    """
 
     def __init__(self, burst: float, share: float = 0.05) -> None:
         self._burst = burst
@@ -54,7 +57,7 @@ class Budget:
 
     @contextmanager
     def spending(self) -> Generator[None]:
-        """Charge the processor time of a block, which must not await."""
+        """Count the CPU time of a ``with`` block against the budget. The block must not await."""
         started_at = time.thread_time()
         try:
             yield
@@ -78,11 +81,14 @@ class Window:
         self._valid_until = 0.0
 
     def limit(self, now: float) -> int:
-        """Return the limit. Without a recent measurement, the path is assumed to be slow."""
+        """Return how many bytes may be unconfirmed. Without a recent measurement, it is the minimum."""
         return self._limit if now < self._valid_until else self._least
 
     def measure(self, size: int, sent_at: float, now: float) -> None:
-        """Record that data is confirmed which made ``size`` bytes unconfirmed when it was sent."""
+        """Adapt the limit after the peer has confirmed the data that was sent at ``sent_at``.
+
+        ``size`` is the number of bytes that were unconfirmed just after that data was sent.
+        """
         factor = _WINDOW_SECONDS / max(now - sent_at, _WINDOW_SECONDS / _WINDOW_GROWTH)
         # That a little data was on time does not show that more would be late.
         least = self.limit(now) if factor >= 1 else self._least
@@ -102,11 +108,11 @@ async def run_staggered(
     *until: asyncio.Future[Any],
     extension: Callable[[], float] = lambda: 0.0,
 ) -> None:
-    """Start each attempt when another has ended, or after ``delay()`` seconds.
+    """Run overlapping attempts, starting the next when one has ended or after ``delay()`` seconds.
 
-    The delay is prolonged by ``extension()`` seconds, for as long as that is positive.
-
-    Return when none is left or one of ``until`` is done, and cancel those that are still running.
+    ``next_attempt`` returns each attempt's coroutine, or None if there is none. The delay is prolonged by
+    ``extension()`` seconds, for as long as that is positive. Return when no attempt is left or one of the
+    futures ``until`` is done, and cancel the attempts that are still running.
     """
     tasks: list[asyncio.Future[Any]] = []
     try:
@@ -131,10 +137,10 @@ async def run_staggered(
 async def run_scans(
     scan: Callable[[], float | None], wakeup: asyncio.Event, tasks: Collection[asyncio.Task[None]]
 ) -> None:
-    """Call ``scan`` after each ``wakeup``, and after the seconds that it returns, until cancelled.
+    """Call ``scan`` repeatedly until cancelled: whenever ``wakeup`` is set, or its timeout has passed.
 
-    The scans get a tenth of the loop's time at most. ``tasks`` is a live view of the tasks that they
-    have started, which are cancelled at the end.
+    ``scan`` returns that timeout in seconds, or None for no timeout. The calls get at most a tenth of the
+    loop's time. ``tasks`` is a live view of the tasks that they have started, which are cancelled at the end.
     """
     loop = asyncio.get_running_loop()
     try:
@@ -154,7 +160,7 @@ async def run_scans(
 
 
 class TurnQueue:
-    """A queue of callers, of which at most ``limit`` have a turn at one time."""
+    """A first-come queue that lets at most ``limit`` callers be active, or have a turn, at one time."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit

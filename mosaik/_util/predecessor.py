@@ -49,7 +49,7 @@ class PredecessorWait:
         self._has_waited = False
 
     async def should_retry(self, error: MosaikError) -> bool:
-        """Pause and return True if a predecessor may yet release what `error` found in use.
+        """Pause and return True if an earlier process may yet release what `error` reports as in use.
 
         If it is in use and waiting cannot help, add the remedy to the error's message.
         """

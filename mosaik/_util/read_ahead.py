@@ -15,7 +15,10 @@ _SECONDS: Final = 0.002
 
 
 def read_ahead(items: Iterable[T]) -> Iterator[T]:
-    """Yield the same items, but take them in short bursts. An exception still follows all earlier items."""
+    """Yield the same items, but fetch them from ``items`` in advance, in bursts of two milliseconds.
+
+    If ``items`` raises, all earlier items are yielded before the exception.
+    """
     burst: list[T] = []
     until = time.perf_counter() + _SECONDS
     try:

@@ -35,7 +35,7 @@ _HINT: Final = (
 class KeyFile:
     """The content and permissions of a key file, read through one descriptor so that they match.
 
-    Every refusal is a `ConfigError`.
+    The constructor and the checks raise `ConfigError`.
 
     Args:
         what: The kind of key, for error messages, such as `"group key"`.
@@ -138,7 +138,7 @@ def read_secret_file(
 
 
 def holds_credential(path: str | Path) -> bool | None:
-    """Return True if a key file holds a credential, False if not, or None if it cannot be read.
+    """Return True if a key file holds a client's credential, False if not, or None if it cannot be read.
 
     A pipe gives None too, because reading would empty it.
     """

@@ -57,7 +57,7 @@ _contained: Final = _Contained()
 
 
 def has_span() -> bool:
-    """Return True if a span is active. Every command and query pays for this call."""
+    """Return True if a span is active. This must be fast, because every command and query calls it."""
     if _API not in sys.modules:
         return False
     try:
@@ -69,7 +69,7 @@ def has_span() -> bool:
 
 
 def leave_span() -> None:
-    """Make no span active in the current context variables."""
+    """Clear the active tracing span in the current context variables."""
     if has_span():
         with _contained:
             from opentelemetry import context
@@ -78,7 +78,7 @@ def leave_span() -> None:
 
 
 def active_context() -> bytes:
-    """Return the trace context of the active span."""
+    """Return the active span's ids, encoded for another process, or empty bytes if no span is active."""
     if has_span():
         with _contained:
             return _encode(sys.modules[_API].get_current_span().get_span_context())
@@ -95,15 +95,19 @@ def enter_context(encoded: bytes) -> None:
 
 
 def is_valid_context(context: bytes) -> bool:
-    """Return True if the bytes are a trace context."""
+    """Return True if the bytes have the form of an encoded span, as `active_context` returns it."""
     return _IDS_SIZE <= len(context) <= MAX_CONTEXT and any(context[:16]) and any(context[16:24])
 
 
 class Span:
-    """A span that has started under a valid trace context, or by default under the active span.
+    """An OpenTelemetry span, which the constructor starts. It does nothing if the process does not trace.
+
+    ``parent`` is the encoded context of its parent span, as from `active_context`. By default, the parent is
+    the active span.
 
     Attributes:
-        context: The trace context for its children. In a process that does not trace, it is ``parent``.
+        context: The encoded context to pass to its children. In a process that does not trace, it is
+            ``parent``.
     """
 
     def __init__(

@@ -34,7 +34,10 @@ _threads: Final[dict[Latch, float]] = {}
 
 
 def has_main_thread_ended() -> bool:
-    """Return True once Python shuts its pools down. `is_alive` may change only after that."""
+    """Return True once the main thread has ended and Python shuts its thread pools down.
+
+    The main thread's `is_alive` may become False only later.
+    """
     return bool(getattr(threading, "_SHUTTING_DOWN", False))
 
 

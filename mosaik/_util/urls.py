@@ -1,4 +1,4 @@
-"""`mask_url`, through which every output shows the URL of a store.
+"""Hiding the secrets in storage URLs. Every output shows such a URL through `mask_url`.
 
 A plugin may call its secret anything, so the value of an option is hidden unless its name is listed here.
 A masked URL is only for people. `mosaik.storage.location` has the form that is recorded and compared.
@@ -44,7 +44,7 @@ def is_harmless(name: str, value: str) -> bool:
 
 
 def mask_option(name: str, value: str) -> str:
-    """Return what an output shows of an option's value."""
+    """Return a URL option's value for display: unchanged if it is known to be harmless, or else ``***``."""
     return value if is_harmless(name, value) else MASK
 
 

@@ -55,12 +55,16 @@ def back_up_store(
     history: bool = False,
     progress: ProgressTracker = no_progress,
 ) -> BackupResult:
-    """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
+    """Write all logs of a stopped node, with their snapshots, to a backup file. Blocks.
 
-    ``target`` is a new file, or a directory in which to create one.
-    With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
-    Later entries are omitted even if they were acknowledged.
-    With ``history``, each log gets its oldest usable snapshot instead of the newest, or none if it is whole.
+    ``target`` is a new file, or a directory in which to create one. Returns the file's path, its size and its
+    logs. Raises `ConfigError` if the store holds no logs.
+
+    With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing. Later entries
+    are omitted even if they were acknowledged.
+
+    With ``history``, the backup reaches as far back as possible: each log gets its oldest usable snapshot
+    instead of the newest, or no snapshot if none of its entries were pruned.
     """
     if salvage and history:
         raise ConfigError("--salvage starts at the newest snapshot; omit it, or omit --history")
@@ -102,7 +106,10 @@ def _with_key_floor(header: LogHeader, data_dir: Path | None) -> LogHeader:
 
 
 def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
-    """Return a runner that reads on the event loop, which has no other work, and counts the entries."""
+    """Return the function through which a backup reads entries, and reports their number to ``advance``.
+
+    The function blocks the event loop instead of using a thread, because the loop has no other work.
+    """
 
     async def run(read: Callable[[], Sequence[Entry[Any]]]) -> Sequence[Entry[Any]]:
         entries = read()
@@ -115,9 +122,9 @@ def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
 def _salvage(
     store: EngineStore, group: bytes, files: SnapshotFiles
 ) -> tuple[LogHeader, GroupLog[Any]]:
-    """Return a log, with a header that ends before its first corrupt entry.
+    """Return a group's log, and a header (the log's metadata) that ends it before its first corrupt entry.
 
-    Corrupt entries that the snapshot covers are skipped instead.
+    Corrupt entries that the snapshot covers do not end the log. The backup starts at the snapshot instead.
     """
     inspected = inspect_log(store, group)
     log, url = inspected.log, store.describe().url

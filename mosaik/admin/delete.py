@@ -1,4 +1,7 @@
-"""Delete a stopped node's store. Its snapshots and the data directory's manifest stay."""
+"""Delete a stopped node's store.
+
+The node's snapshots are kept. So is the manifest, the data directory's record of where each log is stored.
+"""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -30,7 +33,11 @@ class DeletePlan(NamedTuple):
 def delete_store(
     url: str, confirm: Callable[[DeletePlan], None], *, data_dir: Path | None = None
 ) -> DeletePlan:
-    """Delete a store, even an unreadable one, unless ``confirm`` raises. It is locked meanwhile."""
+    """Delete a store, even an unreadable one, and return what was deleted.
+
+    ``confirm`` is first called with what will be deleted, and may raise to cancel the deletion. The store is
+    locked during that call and the deletion. Raises `StorageLocked` if the store is in use.
+    """
     url = node_store_url(url, data_dir, discards=True)
     require_file_owner(url, data_dir=data_dir)
     try:

@@ -47,16 +47,16 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         name: The name of a collection, if the data directory is given and has recorded it.
-        key: The lineage of the group key.
-        components: The other inputs of the group id.
+        key: An id of the group key, which stays the same when the key is rotated.
+        components: The other values from which the group id is derived.
         cluster_id: The cluster id; empty before bootstrap.
         voted_for: The replica's vote in its current term, as ``peer/store.incarnation``.
         last: The last intact entry.
         watermark: The last entry that is known to have been acknowledged.
         entries: The number of entries after ``last_pruned``, up to ``last``.
-        suspect: The first and last index of a corrupt tail beyond the watermark.
-        quarantined: Whether the replica is barred from voting and replication, because a copy or restore
-            did not finish or its disk was rolled back.
+        suspect: The first and last index of the corrupt entries that end the log after ``watermark``.
+        quarantined: Whether the replica is barred from voting and replication, because a copy or restore did
+            not finish or its disk was rolled back.
         fenced: The index at which the replica's state differed from the majority's, or 0.
         corruption: The corruption that is visible without reading every entry; empty if there is none.
     """
@@ -101,7 +101,7 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def ok(self) -> bool:
-        """Whether no corruption is visible and no log is quarantined."""
+        """Whether no corruption is visible and no log is quarantined (barred from voting and replication)."""
         return not self.corruption and not any(
             log.corruption or log.suspect or log.quarantined for log in self.logs
         )

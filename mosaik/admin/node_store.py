@@ -18,13 +18,15 @@ from mosaik.transport.identity import KEY_NAME, read_key_file
 def node_store_url(
     url: str, data_dir: Path | None, peer: bytes | None = None, *, discards: bool = False
 ) -> str:
-    """Add the name of the node's store to a server's URL that has none. The result keeps the password.
+    """Return a database server's URL with the name of the node's store added, if the URL names no store.
 
-    Without ``peer``, the name comes from the manifest. A store that the node has not used yet, or has
-    moved away from, is not recorded there, and has the default name for the node's key.
+    The result keeps the password. Without ``peer``, the name comes from the manifest, the data directory's
+    record of where each log is stored. A store that the node has not used yet, or has moved away from, is not
+    recorded there, and has the default name, which is derived from the node's key.
 
-    A tool that ``discards`` data gets only the default name. That is what the URL means in a node's
-    configuration, so the operator may intend a store that the node has moved away from.
+    For a tool that ``discards`` data, any name but the default one raises `ConfigError`. In a node's
+    configuration the URL means the default name, so the operator may intend a store that the node has moved
+    away from.
     """
     parsed = normal_url(url)
     backend = parsed.scheme.rpartition("+")[2]
@@ -43,7 +45,11 @@ def node_store_url(
 
 
 def is_store_of_node(url: str, data_dir: Path, configured: str | None) -> bool:
-    """Return whether a URL needs the data directory, lies in it, or is configured or recorded there."""
+    """Return whether a URL names a store of the node whose data directory is ``data_dir``.
+
+    That is so if the URL is incomplete without that directory, names the node's default store or a path in
+    the directory, is the ``configured`` URL, or is recorded in the directory.
+    """
     parsed = normal_url(url)
     if parsed.scheme.rpartition("+")[2] in SERVERS.values():
         if not parsed.query.get("store") or parsed.query["store"] == _default_name(data_dir):
@@ -59,9 +65,10 @@ def is_store_of_node(url: str, data_dir: Path, configured: str | None) -> bool:
 
 
 def with_credentials(url: str, configured: str | None) -> str:
-    """Give a URL that names the configured store the credentials that it lacks, as one in a remedy does.
+    """Return ``url`` with the credentials of the ``configured`` URL, if both name the same store.
 
-    The other stores in the database of a built-in server backend get them too.
+    A URL that was copied from an error message lacks its credentials. On a built-in server backend, the other
+    stores in the same database get the credentials too.
     """
     try:
         given, own = normal_url(url), normal_url(configured or url)

@@ -1,4 +1,4 @@
-"""A move that waits for a join, because the program may override ``[storage] url``.
+"""Delay the move of a node's logs to another store (``[storage] move_from``) until a group is joined.
 
 A node starts before its program calls ``with_log_storage``. If that call still names the old store, a move
 at the start would delete the store that the program is about to open. So a move begins at the start only if
@@ -28,7 +28,10 @@ class PostponedMove:
         self._joins: Final[dict[bytes, tuple[LogIdentity, str | None]]] = {}
 
     async def __call__(self, identity: LogIdentity, override: str | None) -> None:
-        """Move the logs if this group needs the new store. See `StoreMove.needs_target`."""
+        """Move the logs now if this group will use the new store. See `StoreMove.needs_target`.
+
+        ``override`` is the URL that the group passed to ``with_log_storage``, or None.
+        """
         if self._is_done:
             return
         self._joins[identity.group] = identity, override

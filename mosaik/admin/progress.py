@@ -23,7 +23,10 @@ def ignore_progress(_: int) -> None:
 
 
 def index_reporter(start: int, report: ProgressCallback) -> Callable[[int], None]:
-    """Adapt ``report`` to a function that reports the index it has reached, counting from after ``start``."""
+    """Return a callback that takes the log index reached so far, and passes each increase to ``report``.
+
+    The first increase is measured from the index ``start``.
+    """
 
     def reached(index: int) -> None:
         nonlocal start

@@ -44,7 +44,11 @@ _MAX_READ: Final = 256 * 1024 * 1024
 
 
 class RepairResult(NamedTuple):
-    """How many corrupt entries of a log were replaced, and the last index of a snapshot it took, or 0."""
+    """The result of repairing one log.
+
+    ``repaired`` is the number of corrupt entries that were replaced, and ``remaining`` has the problems that
+    are left. ``snapshot`` is the last index of the snapshot that was used for the repair, or 0.
+    """
 
     url: str
     group: bytes
@@ -111,7 +115,7 @@ class _LogRepair:
         return RepairResult(self._url, self._group, repaired, remaining, self._taken)
 
     def repair_from(self, logs: Iterable[_LogRepair]) -> bool:
-        """Repair what the group's other logs can supply, and return whether less is corrupt now."""
+        """Replace corrupt entries with copies from the group's other logs. Return True if fewer remain."""
         others = [log for log in logs if log is not self and log._group == self._group]
         gaps = [
             finding.first for finding in self._remaining if finding.first and not finding.suspect
@@ -124,12 +128,15 @@ class _LogRepair:
         return _count(self._remaining) < before
 
     def clear_faulty_mark(self) -> None:
-        """Clear the log's faulty mark, if its node set one and the entries are intact again."""
+        """Remove the node's record that this log awaits repair, if the entries are intact again."""
         if clear_faulty(self._engine, self._group):
             self._remaining = self._scan()
 
     def repair_with_snapshot(self, logs: Iterable[_LogRepair]) -> None:
-        """Take the newest snapshot that fits, if it covers corrupt entries or the log's own is unusable."""
+        """Give the log the newest snapshot, from any of the stores, that matches its entries.
+
+        This is done only if the snapshot covers corrupt entries, or if the log's own snapshot is unusable.
+        """
         if not self._files.is_located or not (self._snapshot_problem or _count(self._remaining)):
             return
         inspected = inspect_log(self._engine, self._group)

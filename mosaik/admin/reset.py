@@ -1,8 +1,8 @@
 """Discards a stopped node's logs, so that the node rejoins their groups as a new replica.
 
-A reset empties logs in the store, and marks their entries in the data directory's manifest so that the
-node accepts the empty logs. It has two steps, `plan_reset` and `apply_reset`, so that the caller can ask
-for confirmation in between.
+A reset empties logs in the store. It also marks their entries in the *manifest*, the data directory's record
+of which store holds each log, so that the node accepts the empty logs. It has two steps, `plan_reset` and
+`apply_reset`, so that the caller can ask for confirmation in between.
 
 A log's snapshots are deleted after the log, unless another store of the node may need them.
 """
@@ -31,7 +31,7 @@ from mosaik.storage.url import StorageURL, is_memory_url
 
 
 class ResetPlan(NamedTuple):
-    """The logs that a reset will empty, and the manifest entries that it will mark as reset.
+    """The logs that a reset will empty, and the records of them that it will mark in the data directory.
 
     If the store is gone, ``url`` and ``files`` are None and ``redacted_url`` and ``location`` are empty.
     """
@@ -47,7 +47,7 @@ class ResetPlan(NamedTuple):
 
     @property
     def missing(self) -> list[ManifestEntry]:
-        """The manifest entries whose logs are not in the store."""
+        """The data directory's records of logs that are not in the store."""
         return [each for each in self.entries if not any(_records(each, log) for log in self.logs)]
 
 
@@ -62,10 +62,11 @@ def plan_reset(
     group: str | None = None,
     snapshots: str | None = None,
 ) -> ResetPlan:
-    """Determine what a reset would discard, without changing any log.
+    """Return what a reset would discard, without changing any log. Pass the result to `apply_reset`.
 
-    ``url`` may be a bare backend name, or None if the store is gone, to change only the manifest.
-    ``group`` is a prefix of the hex id of the only group to reset.
+    ``url`` may be a bare backend name. It is None if the store is gone, and the reset then changes only the
+    data directory's records of the logs. ``group`` is a prefix of the hex id of the only group to reset.
+    Raises `CorruptEntry` if the store is too corrupt to be opened.
     """
     if url is None and data_dir is None:
         raise ConfigError("pass the store's URL or, if the store is gone, only --data-dir")
@@ -125,7 +126,10 @@ def _is_missing(url: str, data_dir: Path) -> bool:
 
 
 def _inspect(url: str, data_dir: Path | None) -> tuple[StoreReport, Path | None]:
-    """Return what the store holds, and the data directory with which it opens."""
+    """Return a report of a store's logs, and the data directory to open the store with, or None.
+
+    If a server's store is refused with the data directory, as after a rollback, it is opened without one.
+    """
     report = inspect_store(url, data_dir=data_dir)
     if report.corruption and data_dir is not None and "://" in url:
         # The watermark in the data directory rejects a rolled-back server. That must not prevent a reset.
@@ -143,7 +147,7 @@ def _inspect(url: str, data_dir: Path | None) -> tuple[StoreReport, Path | None]
 def _select(
     report: StoreReport, location: str, entries: list[ManifestEntry], prefix: str | None
 ) -> tuple[list[StoredLogReport], list[ManifestEntry]]:
-    """Return the logs to empty and the manifest entries to mark as reset."""
+    """Return the logs to empty, and the data directory's records of logs that are to be marked as reset."""
     logs = {bytes.fromhex(log.group): log for log in report.logs}
     if prefix is None:
         # Resetting a store that the node has moved away from must not affect the store in use.

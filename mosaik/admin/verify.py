@@ -50,7 +50,10 @@ def verify_store(
     snapshots: str | None = None,
     progress: ProgressTracker = no_progress,
 ) -> StoreFindings:
-    """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised."""
+    """Check all entries and snapshots of a stopped node's logs, and return the findings for each log.
+
+    Corruption is reported in the result, and not raised.
+    """
     redacted = str(StorageURL.parse(url))
     try:
         with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as opened:

@@ -1,4 +1,4 @@
-"""The blocking forms of the handles in `mosaik.coordination`."""
+"""The blocking forms of the key-value store, locks, elections and watches of `mosaik.coordination`."""
 
 from __future__ import annotations
 
@@ -38,13 +38,16 @@ Target = Client[Any, Any, Any] | Group[Any, Any, Any]
 
 
 def unwrap_target(target: Target) -> aio.Target:
-    """Return the asynchronous client or group of this process."""
+    """Return the asynchronous `Client` or `Group` that a blocking one wraps in this process."""
     handle: Handle[aio.Target] = target
     return unwrap(handle)
 
 
 class _OnTarget(Handle[A]):
-    """A handle that sends requests to a target, and that a forked child creates again."""
+    """The base class of `KV`, `Lock` and `Election`, which send their requests through a client or a group.
+
+    `create` makes the asynchronous object, and is called again in a forked child process.
+    """
 
     def __init__(self, target: Target, create: Callable[[aio.Target], A]) -> None:
         super().__init__(create(unwrap_target(target)), lambda: create(unwrap_target(target)))
@@ -71,7 +74,10 @@ class Watch(Handle[aio.Watch[V]], Generic[V]):
 
     @property
     def revision(self) -> int | None:
-        """The ``since`` with which a new watch would continue this watch, or None before it has started."""
+        """The value to pass as ``since`` to a new watch, so that it continues after the last event returned.
+
+        It is None before this watch has started.
+        """
 
         def revision(events: aio.Watch[V]) -> int | None:
             step = self._step
@@ -153,11 +159,11 @@ def watch(
 
 
 class Lease(Handle[aio.Lease]):
-    """A lease that this process holds; see `mosaik.coordination.Lease`.
+    """A lease that this process holds: a claim in the group that expires unless it is renewed.
 
-    mosaik's thread renews it, also while the holder's thread computes or blocks. Poll `is_held`, call
-    `check`, or wait with `lost`. A forked child does not hold its parent's leases and cannot release
-    them.
+    See `mosaik.coordination.Lease`. mosaik's background thread renews the lease, also while the holder's
+    thread computes or blocks. Poll `is_held`, call `check`, or wait with `lost`. A forked child does not hold
+    its parent's leases and cannot release them.
 
     Attributes:
         id: The lease's id in the group.
@@ -234,7 +240,12 @@ def _lock_limit(timeout: float | None, ttl: float) -> Limit:
 
 
 def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]], limit: Limit) -> L:
-    """Obtain a lease that is released if the caller is interrupted, or when the interpreter exits."""
+    """Await `acquire` on the background event loop, and return the lease that it obtains.
+
+    The lease is released if the caller is interrupted, and when the interpreter exits. If its holder is a
+    daemon thread that is still running at the exit, the lease is left to expire, because that thread may
+    still be in its critical section.
+    """
     is_daemon = threading.current_thread().daemon  # True in a spawned greenlet too.
     is_running = caller_liveness()
     thread = current()
@@ -257,7 +268,8 @@ def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]], limit: Lim
 class _CallersKV(aio.KV):
     """A `mosaik.coordination.KV` whose reads run on the calling thread instead of the event loop.
 
-    The object is its own query target, and its `query` blocks on the client.
+    The object takes the place of the asynchronous client to which a `KV` sends queries. Its `query` method
+    calls the blocking client instead.
     """
 
     def __init__(self, client: Client[Any, Any, Any]) -> None:
@@ -323,7 +335,10 @@ class KV(_OnTarget[aio.KV]):
     def put(
         self, key: str, value: bytes, *, ttl: float | None = None, lease: Lease | None = None
     ) -> int:
-        """Set a key, and return the revision of the put."""
+        """Set a key, and return the store's revision (its change counter) after the write.
+
+        The key is deleted after ``ttl`` seconds, or when ``lease`` ends. Pass at most one of the two.
+        """
         attached = unwrap(lease) if lease else None
         limit = self._limit(write_failure)
         return call(self, lambda kv: kv.put(key, value, ttl=ttl, lease=attached), limit=limit)
@@ -337,7 +352,11 @@ class KV(_OnTarget[aio.KV]):
         ttl: float | None = None,
         lease: Lease | None = None,
     ) -> bool:
-        """Change a key only if it has the expected value, and return whether it had."""
+        """Change a key only if it has the expected value, and return whether it had.
+
+        An ``expected`` of None means that the key must not exist, and a ``value`` of None deletes the key.
+        ``ttl`` and ``lease`` are as for `put`.
+        """
         attached = unwrap(lease) if lease else None
         return call(
             self,
@@ -346,7 +365,11 @@ class KV(_OnTarget[aio.KV]):
         )
 
     def lease(self, ttl: float = 10.0) -> Lease:
-        """Create a lease, which is renewed in the background until it is released."""
+        """Create a lease that expires ``ttl`` seconds after its last renewal.
+
+        The lease is renewed in the background until it is released. A key that is `put` with the lease is
+        deleted when the lease ends.
+        """
         return Lease(_acquire(self, lambda kv: kv.lease(ttl), self._limit(write_failure)))
 
     def watch(
@@ -392,7 +415,10 @@ class Lock(_OnTarget[aio.Lock]):
     state = waits(aio.Lock.state, query_failure)
 
     def acquire(self) -> LockLease:
-        """Wait for the lock. A call that fails or is interrupted leaves the queue."""
+        """Wait for the lock, and return the lease that holds it. Release the lease to release the lock.
+
+        A call that fails or is interrupted is removed from the queue of waiters.
+        """
         return LockLease(_acquire(self, aio.Lock.acquire, self._acquire_limit))
 
     def __enter__(self) -> LockLease:
@@ -419,7 +445,10 @@ class Election(_OnTarget[aio.Election]):
     leader = waits(aio.Election.leader, query_failure)
 
     def campaign(self, value: bytes, *, timeout: float | None = None) -> LockLease:
-        """Wait until this process is the leader, and return the lease that makes it so."""
+        """Wait until this process wins the election, and return the lease that keeps it the leader.
+
+        Observers see ``value`` as the leader's value. Raise `LockUnavailable` after ``timeout`` seconds.
+        """
         limit = _lock_limit(timeout, self._ttl)
         return LockLease(_acquire(self, lambda each: each.campaign(value, timeout=timeout), limit))
 

@@ -1,4 +1,4 @@
-"""The blocking forms of `mosaik.Group`, its conditions, its tasks and its timers."""
+"""The blocking forms of `mosaik.Group`, and of the objects that its `when`, `tasks` and `timers` return."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class CommittedWatcher(Handle[aio_when.CommittedWatcher]):
-    """Conditions on this node's applied index. `When.committed` returns it."""
+    """Waits for changes of the last log index that this node has applied. `When.committed` returns it."""
 
     changed = waits(aio_when.CommittedWatcher.changed)
     advanced = waits(aio_when.CommittedWatcher.advanced)
@@ -34,7 +34,7 @@ class CommittedWatcher(Handle[aio_when.CommittedWatcher]):
 
 
 class LogWatcher(Handle[aio_when.LogWatcher]):
-    """Conditions on the end of this node's log. `When.log` returns it."""
+    """Waits for changes of the last position in this node's log. `When.log` returns it."""
 
     changed = waits(aio_when.LogWatcher.changed)
     advanced = waits(aio_when.LogWatcher.advanced)
@@ -43,7 +43,7 @@ class LogWatcher(Handle[aio_when.LogWatcher]):
 
 
 class When(Handle[aio_when.When]):
-    """The conditions of a group. Each method blocks until its condition holds."""
+    """Waits for a state of a group, such as `online`. Each method blocks until the state is reached."""
 
     leader_elected = waits(aio_when.When.leader_elected)
     leader_changed = waits(aio_when.When.leader_changed)
@@ -58,16 +58,16 @@ class When(Handle[aio_when.When]):
     machine_version = waits(aio_when.When.machine_version)
 
     def committed(self) -> CommittedWatcher:
-        """Return conditions on the committed entries that this node has applied."""
+        """Return an object that waits for this node to apply committed entries, as in ``reaches(index)``."""
         return CommittedWatcher(read(self, aio_when.When.committed), timeout=self._timeout)
 
     def log(self) -> LogWatcher:
-        """Return conditions on the end of this node's log, committed or not."""
+        """Return an object that waits for changes at the end of this node's log, committed or not."""
         return LogWatcher(read(self, aio_when.When.log), timeout=self._timeout)
 
 
 class _GroupPart(Handle[A_co]):
-    """A handle whose requests have the timeouts of its group."""
+    """The base class of the blocking `Tasks` and `Timers`, whose requests use their group's timeouts."""
 
     def __init__(self, wrapped: A_co, group: Group[Any, Any, Any]) -> None:
         super().__init__(wrapped)
@@ -146,11 +146,17 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
 
     @property
     def timers(self) -> Timers:
-        """The timers and backfills of a `Machine`, as in ``group.timers.cancel(key)``."""
+        """The scheduled commands (timers) of a `Machine`, as in ``group.timers.cancel(key)``.
+
+        They include backfills, which call a method for each row of an attribute.
+        """
         return Timers(self._unwrap().timers, self)
 
     def when(self, *, timeout: float | None = None) -> When:
-        """Return the conditions. Each wait raises `TimeoutError` after ``timeout`` seconds, unless None."""
+        """Return an object whose methods block until a condition holds, as in ``when().online()``.
+
+        Each wait raises `TimeoutError` after ``timeout`` seconds, unless ``timeout`` is None.
+        """
         return When(read(self, lambda group: group.when()), timeout=timeout)
 
     @overload
@@ -171,6 +177,9 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     def query_at(
         self, query: Any, consistency: Consistency = Consistency.STRONG
     ) -> QueryResultAt[Any]:
-        """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
+        """Run a query like `query`, and also return the log index of the state that it read.
+
+        The returned object has the query's result in ``.result``, and the index in ``.state_position``.
+        """
         limit = self._limit(query_failure, query=query)
         return call(self, lambda group: group.query_at(query, consistency), limit=limit)

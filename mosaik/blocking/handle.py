@@ -1,4 +1,6 @@
-"""The base class of blocking handles, and the helpers that derive their members from the async ones.
+"""The base class of blocking *handles*, and the helpers that derive their methods from asynchronous ones.
+
+A handle wraps an asynchronous object, which runs on an event loop in mosaik's background thread.
 
 ``get = waits(KV.get)`` defines a blocking method with the signature and the docstring of the
 asynchronous one, for type checkers too. Only methods that are overloaded, or that take or return
@@ -51,10 +53,11 @@ P = ParamSpec("P")
 
 
 class Handle(Generic[A_co]):
-    """A blocking handle of an asynchronous object.
+    """A blocking wrapper of an asynchronous object that runs on mosaik's background event loop.
 
-    A forked child can use it only with ``recreate``, which creates an equivalent object there. A method
-    raises `TimeoutError` after ``timeout`` seconds.
+    A forked child process can use the wrapper only if ``recreate`` is given, which creates an equivalent
+    object in the child. If ``timeout`` is given, a method that waits raises `TimeoutError` after that many
+    seconds.
     """
 
     def __init__(
@@ -70,7 +73,7 @@ class Handle(Generic[A_co]):
 
     @property
     def _is_inherited(self) -> bool:
-        """True in a forked child that has no object of its own."""
+        """True in a forked child that has only its parent's asynchronous object, which it cannot use."""
         return current() not in self._wrapped
 
     def _unwrap(self) -> A_co:
@@ -89,11 +92,18 @@ class Handle(Generic[A_co]):
         return self._wrapped[process]
 
     def _request_timeout(self, failure: Failure) -> float | None:
-        """Return the seconds for which the object tries a request of this kind, or None."""
+        """Return the wrapped object's own timeout in seconds for one kind of request, or None if it has none.
+
+        ``failure`` identifies the kind: for example, `write_failure` stands for commands.
+        """
         return self._timeout
 
     def _limit(self, failure: Failure, timeout: Seconds | None = None, **details: Any) -> Limit:
-        """Return the limit of a request. ``details`` become attributes of the error."""
+        """Return the `Limit` that says how long a request waits for a stuck event loop, and what it raises.
+
+        ``failure`` creates the error, and ``details`` become attributes of the error. Without ``timeout``,
+        the wrapped object's own timeout applies.
+        """
         limit = self._request_timeout(failure) if timeout is None else seconds("timeout", timeout)
         return Limit(limit, partial(failure, **details))
 
@@ -135,7 +145,7 @@ class Closing(Handle[C_co]):
 
 
 class Executing(Closing[C_co], Generic[C_co, C, R]):
-    """The commands of `Group` and `Client`."""
+    """The base class that gives the blocking `Group` and `Client` their methods for executing commands."""
 
     @overload
     def execute(
@@ -198,10 +208,10 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         on_progress: Callable[[int], object] | None = None,
         on_rejected: Callable[[int, Rejected], object] | None = None,
     ) -> int:
-        """Import any number of commands in order; see `mosaik.Group.execute_each`.
+        """Execute any number of commands in order, as a bulk import; see `mosaik.Group.execute_each`.
 
         The iterable and the callbacks run on the caller's thread, so they may block. A
-        `KeyboardInterrupt` has an `ImportStopped` as its ``__cause__``.
+        `KeyboardInterrupt` has an `ImportStopped` as its ``__cause__``, which says how far the import got.
         """
         target: Any = self._unwrap()
         rows = Import(target._import_target(), skip, timeout, on_progress, on_rejected)
@@ -228,9 +238,10 @@ def call(
     timeout: float | None = None,
     limit: Limit | None = None,
 ) -> T:
-    """Await `work` on the loop, with the handle's object. See `LoopThread.run` for `undo` and `limit`.
+    """Await ``work(obj)`` on the background event loop, where ``obj`` is the object that `handle` wraps.
 
-    ``timeout`` is for work that has none of its own, and raises `TimeoutError`.
+    The caller blocks until the result is there. ``timeout`` is for work that has no timeout of its own, and
+    raises `TimeoutError`. See `LoopThread.run` for `undo` and `limit`.
     """
     wrapped, limit = unwrap(handle), limit or Limit(timeout)
     if timeout is None:
@@ -247,7 +258,7 @@ def call(
 
 
 def read(handle: Handle[A], function: Callable[[A], T]) -> T:
-    """Call a synchronous function on the loop, with the handle's object."""
+    """Call a synchronous function on the background event loop, passing the object that `handle` wraps."""
 
     async def work(wrapped: A) -> T:
         return function(wrapped)
@@ -258,7 +269,10 @@ def read(handle: Handle[A], function: Callable[[A], T]) -> T:
 def iterate(
     handle: Handle[A], start: Callable[[A], AsyncIterator[T]], limit: Limit
 ) -> Generator[T]:
-    """Yield the items of an asynchronous iterator. The loop closes it once it is dropped."""
+    """Yield the items of the asynchronous iterator that `start` creates from the object that `handle` wraps.
+
+    The background event loop closes that iterator once it is garbage-collected.
+    """
     items = read(handle, start)
     while True:
         try:
@@ -273,9 +287,10 @@ def waits(
     *,
     is_open_ended: bool = False,
 ) -> Callable[Concatenate[Handle[A], P], T]:
-    """Return the blocking form of a method whose result is awaited. See `Limit` for ``failure``.
+    """Turn an asynchronous method into a handle's blocking method, which awaits it on the background loop.
 
-    With ``is_open_ended``, the method may rightly take longer than the handle's timeout for requests.
+    ``failure`` creates the error that is raised if that loop is stuck; see `Limit`. With ``is_open_ended``,
+    the method may legitimately take longer than the handle's timeout for requests.
     """
 
     def blocking(self: Handle[A], /, *args: Any, **kwargs: Any) -> T:
@@ -288,7 +303,7 @@ def waits(
 
 
 def reads(method: Callable[Concatenate[A, P], T]) -> Callable[Concatenate[Handle[A], P], T]:
-    """Return the thread-safe form of a synchronous method."""
+    """Turn a synchronous method into a handle's thread-safe method, which calls it on the background loop."""
 
     def blocking(self: Handle[A], /, *args: Any, **kwargs: Any) -> T:
         return read(self, _bind(method, args, kwargs))
@@ -299,7 +314,10 @@ def reads(method: Callable[Concatenate[A, P], T]) -> Callable[Concatenate[Handle
 def constructor_of(
     cls: Callable[P, object],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
-    """Give an ``__init__`` that passes its arguments on to a class the signature of that class."""
+    """Return a decorator that gives an ``__init__`` the signature of the constructor of `cls`.
+
+    It is for an ``__init__`` that only passes its arguments on to `cls`.
+    """
     return wraps(cls.__init__)
 
 
@@ -312,14 +330,18 @@ def _bind(
 
 
 def _prepare(argument: object) -> object:
-    """Make an argument usable on the loop. An iterator may block, so the caller's thread runs it."""
+    """Convert an argument of a blocking method for the asynchronous method that it wraps.
+
+    A handle becomes the object that it wraps. An iterator is read into a list on the caller's thread, because
+    it might block the event loop.
+    """
     if isinstance(argument, Handle):
         return unwrap(cast("Handle[object]", argument))
     return list(cast("Iterator[object]", argument)) if isinstance(argument, Iterator) else argument
 
 
 class Attribute(Generic[T]):
-    """A read-only attribute that has the value of the asynchronous object's attribute."""
+    """A descriptor for a read-only attribute of a handle, which reads the wrapped object's attribute."""
 
     def __set_name__(self, owner: type[Handle[object]], name: str) -> None:
         self._name = name

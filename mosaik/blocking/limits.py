@@ -1,7 +1,7 @@
-"""When a caller gives up on a background thread that does not run, and what it then raises.
+"""When a blocking call stops waiting for a stuck background event loop, and which error it then raises.
 
-The asynchronous objects enforce their timeouts on the event loop. A `Limit` repeats one for the caller's
-thread. It takes effect only if the loop is blocked or its thread has ended.
+The asynchronous objects enforce their timeouts on the event loop. A `Limit` enforces the same timeout on the
+caller's thread. It takes effect only if the loop is blocked or its thread has ended.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,13 +14,16 @@ Failure = Callable[[str, bool], Exception]
 
 
 def wait_failure(reason: str, has_started: bool) -> Exception:
-    """Return the error of a wait, of a local read, or of anything else that is no request."""
+    """Return the error for a call, other than a command or query, that gave up on the stuck event loop."""
     effect = "The call may still take effect" if has_started else "Nothing was done"
     return TimeoutError(f"{reason}. {effect}")
 
 
 def write_failure(reason: str, has_started: bool, commands: Sequence[Any] = ()) -> Exception:
-    """Return the error of a command."""
+    """Return the error for a command whose caller gave up on the stuck event loop.
+
+    It is `OutcomeUnknown` if the loop had started the call, and `Offline` otherwise.
+    """
     if has_started:
         advice = "The command may have been applied; check before retrying"
         return OutcomeUnknown(f"outcome unknown: {reason}. {advice}", commands)
@@ -28,22 +31,25 @@ def write_failure(reason: str, has_started: bool, commands: Sequence[Any] = ()) 
 
 
 def query_failure(reason: str, _has_started: bool, query: object = None) -> Exception:
-    """Return the error of a query or a watch."""
+    """Return the error for a query or a watch whose caller gave up on the stuck event loop."""
     return QueryOffline(f"query not served: {reason}. Retrying is safe", query)
 
 
 def lock_failure(reason: str, _has_started: bool) -> Exception:
-    """Return the error of an attempt to get a lock. A late grant is released."""
+    """Return the error for an attempt to acquire a lock that gave up on the stuck event loop.
+
+    If the lock is still granted later, it is released.
+    """
     return LockUnavailable(f"the lock was not acquired: {reason}")
 
 
 def dial_failure(reason: str, _has_started: bool) -> Exception:
-    """Return the error of a client's attempt to connect."""
+    """Return the error for a client's attempt to connect that gave up on the stuck event loop."""
     return DialError(f"not connected: {reason}")
 
 
 class Limit(NamedTuple):
-    """When and how a call gives up on a loop that does not run."""
+    """How long a blocking call waits for a stuck background event loop, and which error it then raises."""
 
     #: Seconds from the start of the call, or None if it may take any time.
     timeout: float | None = None

@@ -1,11 +1,11 @@
-"""The thread that runs the event loop behind all blocking handles of a process.
+"""The background thread that runs the event loop behind all objects of `mosaik.blocking` in a process.
 
 Theory of operation
 -------------------
 The asynchronous objects live on one event loop, in a daemon thread that the first call starts. A call
 becomes a task or a future there, and the caller waits on a lock. Heartbeats and lease renewals therefore
 continue whatever the caller's thread does. The loop is uvloop's if that is installed. Only the first attempt
-at a client's lone query stays on the caller's thread; see `mosaik.client.direct`.
+at a client's query stays on the caller's thread; see `mosaik.client.direct`.
 
 *Interruption.* A signal handler can raise in the waiting thread at any moment. The task is then
 cancelled. If it has already succeeded, the caller will never see the result, so the call's ``undo``
@@ -14,7 +14,7 @@ releases what the task acquired.
 *A loop that does not run.* Application code can block the loop or end its thread, and no timeout on the loop
 then fires. So a waiting caller sends the loop a probe every second. It gives up when a probe goes unanswered
 and the call's `Limit` has passed. It counts probes, not time, so that a pause of the whole process is not
-taken for a blocked loop. The loop and the caller race for the call's claim: if the caller wins, the call
+taken for a blocked loop. The loop and the caller race to call `_Call.claim`: if the caller wins, the call
 never starts, and its error can say so. Otherwise the call is abandoned as after an interruption.
 
 *Fork.* A fork first pauses the loop between two callbacks, so that the child inherits no lock that the
@@ -110,8 +110,9 @@ class LoopThread:
     ) -> T:
         """Call and await `work` on the loop, and return its result. An interruption cancels it.
 
-        `undo` is called with the result if the caller was interrupted too late to cancel `work`, or has
-        given up. It gives up with the error of `limit`.
+        `limit` says when the caller stops waiting for a loop that is stuck, and which error it then raises.
+        If the caller has stopped waiting or was interrupted, but `work` has succeeded anyway, `undo` is
+        called with the result, to release what `work` acquired.
 
         Raises:
             ConfigError: The caller runs on this loop, and would wait for itself.
@@ -140,9 +141,9 @@ class LoopThread:
         return call.task.result()
 
     def finish(self, work: Callable[[], Awaitable[object]], timeout: float | None = None) -> bool:
-        """Like `run`, for work that releases something. Nothing cancels it.
+        """Await cleanup `work` on the loop, like `run`, but do not cancel it if the caller is interrupted.
 
-        Return False if the loop does not run. The work is then done if it ever runs again.
+        Return False if the loop is stuck or has ended. The work is then done if the loop ever runs again.
         """
         if self._is_exiting:
             return True
@@ -160,7 +161,10 @@ class LoopThread:
     def close(
         self, work: Callable[[], Awaitable[object]], timeout: float | None, *, is_quiet: bool
     ) -> None:
-        """Like `finish`, but raise `TimeoutError` if the loop does not run, unless ``is_quiet``."""
+        """Await cleanup `work` like `finish`, but raise `TimeoutError` if the loop is stuck or has ended.
+
+        With ``is_quiet``, that error is not raised.
+        """
         if not self.finish(work, timeout) and not is_quiet:
             reason = _ENDED if self._ended.is_set else _BLOCKED
             raise TimeoutError(f"the handle is still open: {reason}") from self._crash
@@ -173,7 +177,7 @@ class LoopThread:
             return False
 
     def _wait(self, finished: Latch, limit: Limit) -> bool:
-        """Wait for an event that the loop sets. Return False on giving up."""
+        """Wait until the loop sets `finished`. Return False if it has ended, or is stuck past `limit`."""
         started = time.monotonic()
         probe: Latch | None = None
         silent_probes = 0
@@ -194,7 +198,7 @@ class LoopThread:
         return finished.is_set
 
     def _is_at_breakpoint(self) -> bool:
-        """Return True if pdb, or another debugger that is built on `bdb`, holds the loop's thread."""
+        """Return True if the loop's thread is stopped in pdb, or in another debugger built on `bdb`."""
         for top in sys._current_frames().values():  # pyright: ignore[reportPrivateUsage]
             frames = [frame for frame, _ in traceback.walk_stack(top)]
             if any(frame.f_code is LoopThread._serve.__code__ for frame in frames):
@@ -202,7 +206,10 @@ class LoopThread:
         return False
 
     def _abandon(self, call: _Call[T], undo: Callable[[T], Awaitable[object]] | None) -> Latch:
-        """Start to cancel or undo a call. Return the event that is set when that is done."""
+        """Cancel a call whose caller has stopped waiting, or pass its result to `undo` if it has succeeded.
+
+        This only starts the cleanup. Return an event that is set when the cleanup is done.
+        """
 
         async def abandon() -> None:
             with suppress(Exception):
@@ -233,7 +240,11 @@ class LoopThread:
         return threading.get_native_id() == self._thread
 
     def admit_caller(self) -> None:
-        """Raise the error of `run` if the calling thread may not use a handle now."""
+        """Raise an error if the calling thread must not make a blocking call now.
+
+        On the loop's own thread, where the call would wait forever, the error is `ConfigError`. While the
+        interpreter exits, it is `GroupTerminated`, or `SystemExit` for a daemon thread.
+        """
         if self._is_on_loop():
             raise ConfigError(
                 "a blocking handle was used on mosaik's own event loop, for example in a state "
@@ -268,7 +279,10 @@ class LoopThread:
             self._ended.set()
 
     def pause(self) -> None:
-        """Hold the loop between two callbacks, until the calling thread calls `resume`."""
+        """Stop the loop between two callbacks, until the calling thread calls `resume`.
+
+        This is done before a fork, so that the child inherits no lock that the loop's thread holds.
+        """
         caller = threading.get_native_id()
         if self._loop is None or caller == self._thread:
             return
@@ -283,7 +297,7 @@ class LoopThread:
             paused.block(_FORK_WAIT)
 
     def resume(self) -> None:
-        """End the calling thread's pause, even if the loop has not reached it yet."""
+        """Let the loop continue after this thread's call of `pause`, even if the loop has not stopped yet."""
         if (resumed := self._pauses.pop(threading.get_native_id(), None)) is not None:
             resumed.set()
 
@@ -324,7 +338,11 @@ class _Call(Generic[T]):
         self._claim: Final = unpatched(_thread, "allocate_lock")()
 
     def claim(self) -> bool:
-        """Return True to the first thread that asks: the loop's to start, or the caller's to give up."""
+        """Return True to the first caller only, which decides whether this call ever starts.
+
+        The loop calls this method before it starts the work, and the waiting thread calls it when it gives
+        up. If the waiting thread is first, the work never starts.
+        """
         return bool(self._claim.acquire(blocking=False))
 
     def start(self) -> None:

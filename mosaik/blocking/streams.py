@@ -1,4 +1,7 @@
-"""The blocking forms of the classes of `mosaik.streams`. Predicates and ``on_gap`` run on mosaik's thread."""
+"""The blocking forms of the classes of `mosaik.streams`, by which nodes send each other data.
+
+Predicates and ``on_gap`` callbacks run on mosaik's background thread.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ S_co = TypeVar("S_co", bound=StreamHandle, covariant=True)
 
 
 class StreamWhen(Handle[aio.StreamWhen]):
-    """The conditions of a producer or consumer. Each method blocks until its condition holds."""
+    """Waits for a state of a producer or consumer, such as `online`. Each method blocks until then."""
 
     online = waits(aio.StreamWhen.online)
     offline = waits(aio.StreamWhen.offline)
@@ -35,7 +38,10 @@ class StreamWhen(Handle[aio.StreamWhen]):
     def subscribed(
         self, refine: Callable[[aio.Subscribed], aio.Subscribed] = lambda it: it
     ) -> None:
-        """Wait for a channel, or for more, as in ``subscribed(lambda it: it.minimum_of(2))``."""
+        """Block until this producer or consumer is connected to at least one peer of its stream.
+
+        ``refine`` can ask for more, as in ``subscribed(lambda it: it.minimum_of(2))``.
+        """
         call(self, lambda when: refine(when.subscribed()), timeout=self._timeout)
 
 
@@ -45,7 +51,10 @@ class _StreamHandle(Handle[S_co]):
     stats = reads(StreamHandle.stats)
 
     def when(self, *, timeout: float | None = None) -> StreamWhen:
-        """Return the conditions. Each wait raises `TimeoutError` after ``timeout`` seconds, unless None."""
+        """Return an object whose methods block until a condition holds, as in ``when().online()``.
+
+        Each wait raises `TimeoutError` after ``timeout`` seconds, unless ``timeout`` is None.
+        """
         return StreamWhen(read(self, StreamHandle.when), timeout=timeout)
 
     def __enter__(self) -> Self:
@@ -85,7 +94,10 @@ class Consumer(_StreamHandle[aio.Consumer[T]], Generic[T]):
         return read(self, lambda it: self._returned.popleft() if self._returned else it.try_recv())
 
     def recv(self, *, timeout: float | None = None) -> T:
-        """Return the next item. After ``timeout`` seconds, raise `TimeoutError` and lose nothing."""
+        """Wait for the next item and return it.
+
+        Raise `TimeoutError` after ``timeout`` seconds. No item is lost by a timeout.
+        """
         return self._receive(lambda consumer: consumer.recv(), timeout)
 
     def __iter__(self) -> Self:
@@ -108,7 +120,10 @@ class Consumer(_StreamHandle[aio.Consumer[T]], Generic[T]):
 
 
 def _step(method: Callable[Concatenate[Any, P], object]) -> Callable[Concatenate[H, P], H]:
-    """Return the blocking form of a builder's step, which does not need the loop."""
+    """Wrap a configuration method of an asynchronous stream builder, for use in the blocking builder.
+
+    The method runs on the caller's thread, because it does not need the event loop.
+    """
 
     def blocking(self: H, /, *args: P.args, **kwargs: P.kwargs) -> H:
         return type(self)(method(unwrap(self), *args, **kwargs))

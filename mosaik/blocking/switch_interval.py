@@ -1,14 +1,16 @@
-"""Shortening the interpreter's switch interval once the application starves the background loop.
+"""Lower `sys.setswitchinterval` if the application's threads keep the GIL from mosaik's background loop.
 
-mosaik can make a loop pause only if it runs on that loop; see `mosaik._util.gil`. The background loop of
-the blocking API competes with code that mosaik cannot reach. A thread that computes makes it wait for a
-whole switch interval after each system call. A busy event loop can stop it altogether, with its
-heartbeats and lease renewals. Only a shorter interval helps there, and that affects the whole process. So
-it is changed only after the loop was seen to starve. It stays changed, because a starved thread cannot act.
+mosaik can make a busy event loop release the GIL only if mosaik runs on that loop; see `mosaik._util.gil`.
+The background loop of the blocking API competes with code that mosaik cannot reach. A thread that computes
+makes it wait for a whole switch interval after each system call. A busy event loop can stop it altogether,
+with its heartbeats and lease renewals. Only a shorter interval helps there, and that affects the whole
+process. So it is changed only after the loop was seen to starve. It stays changed, because a starved thread
+cannot act.
 
-One long call in C or a garbage collection also makes a probe late, and no interval helps with that. The
-waiting thread then wakes once per interval. Beside a busy event loop it wakes more often, at each release of
-the lock. Without that evidence, a single late probe changes nothing.
+A *probe* is a timer on the background loop, whose lateness shows whether the loop starves. One long call in C
+or a garbage collection also makes a probe late, and no interval helps with that. The waiting thread then
+wakes once per interval. Beside a busy event loop it wakes more often, at each release of the lock. Without
+that evidence, a single late probe changes nothing.
 """
 
 import asyncio
@@ -38,7 +40,11 @@ _RESTARTED_WAITS: Final = 1.5
 
 
 class StarvationWatch:
-    """Probes the running loop. The arguments are live views of its blocking calls and its open handles."""
+    """Detects, with a periodic timer, that other threads keep the GIL from the running event loop.
+
+    It then shortens the interpreter's switch interval. `calls` and `handles` are live collections of the
+    loop's unfinished blocking calls and its open resources. The timer runs only while either has an item.
+    """
 
     def __init__(self, calls: Sized, handles: Sized) -> None:
         self._calls = calls
@@ -47,7 +53,10 @@ class StarvationWatch:
         self._is_started = False
 
     def start(self) -> None:
-        """Probe until there is no call and no handle. A second call does nothing."""
+        """Start the timer, which repeats until no call is running and no resource is open.
+
+        If the timer is already set, this does nothing.
+        """
         if not self._is_started:
             self._is_started = True
             if os.environ.get(_KEEP_VARIABLE, "") in ("", "0"):
@@ -60,7 +69,10 @@ class StarvationWatch:
             self.start()
 
     def observe(self, before: Usage, now: Usage) -> None:
-        """Judge a probe that was set at ``before``, and shorten the interval if the loop starves."""
+        """Check one timer's lateness, and shorten the switch interval if the loop keeps waiting for the GIL.
+
+        ``before`` and ``now`` are the time and the processor usage when the timer was set and when it fired.
+        """
         seconds = now.at - before.at
         own, others = now.shares_since(before)
         delays_calls = self._calls and sys.getswitchinterval() > _LATE_FOR_CALLS

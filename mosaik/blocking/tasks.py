@@ -1,4 +1,4 @@
-"""The run of a task that is a plain function, as type checkers see it."""
+"""The static type of the first argument of a task that is a plain function and not a coroutine."""
 
 from __future__ import annotations
 
@@ -11,26 +11,29 @@ if TYPE_CHECKING:
 
 
 class TaskRun(Protocol):
-    """The `mosaik.TaskRun` of a plain function. Only the type of `group` differs."""
+    """Describes one attempt to run a task, for a task that is a plain function and not a coroutine.
+
+    It is the same as `mosaik.TaskRun`, except that the methods of `group` block.
+    """
 
     @property
     def id(self) -> str:
-        """The task's id, which is the same in every run."""
+        """The task's id, which is the same in every attempt to run the task."""
         ...
 
     @property
     def attempt(self) -> int:
-        """The number of this run, from 1."""
+        """The number of this attempt to run the task, starting at 1."""
         ...
 
     @property
     def scheduled_at(self) -> datetime:
-        """The instant that the task is for."""
+        """The time at which the task was first due. It is the same in every attempt."""
         ...
 
     @property
     def is_cancelled(self) -> bool:
-        """True once the function should stop."""
+        """True once the task should stop: it was cancelled or timed out, or this node no longer leads."""
         ...
 
     @property

@@ -40,7 +40,7 @@ def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
 
 
 def run_setup(config: Config) -> None:
-    """Call the application's ``[group] setup``, if it has one."""
+    """Call the function that the setting ``[group] setup`` names, if it is set."""
     from mosaik.state_machine.protocol.factory import call_named
 
     if (name := config.group.setup) is None:
@@ -85,7 +85,10 @@ def load_machine(config: Config) -> StateMachine[Any, Any, Any]:
 
 
 def load_group(config: Config) -> tuple[GroupConfig, StateMachine[Any, Any, Any]]:
-    """Return the parameters, and so the id, with which a node would join the configured group."""
+    """Return the parameters with which a node would join the configured group, and a new state machine.
+
+    The parameters determine the group id.
+    """
     from mosaik.discovery.node_tickets import build_validator
     from mosaik.groups import ConsensusConfig
     from mosaik.replica.identity.config import GroupConfig

@@ -1,14 +1,15 @@
-"""``mosaik drill``: prove a backup by starting the machine from it, out of reach of production.
+"""``mosaik drill``: test a backup by restoring it on a temporary node that cannot reach production.
 
 Theory of operation
 -------------------
-The drill's node is built from a list of what it may take from the configuration: the machines, their
-parameters and the keys. So a setting that names an address, a store or a backup never reaches it, and
-neither does one that is added later. Its transport is a hub in memory, to which nothing else is connected.
+The drill's node gets only a fixed list of settings from the configuration: the machines, their parameters and
+the keys. So a setting that names an address, a store or a backup never reaches the node, and neither does a
+setting that mosaik gains later. Its transport is a hub in memory, to which nothing else is connected.
 
-It runs in safe mode, so no timer fires, no task starts and no migration runs. That leaves the code that
-replays the log. A `Machine` replays rows. Another `StateMachine` may write to files of its own, and would
-even erase them in ``reset``, so the operator has to name the one to use.
+The node runs in safe mode, so no timer fires, no task starts and no migration runs. The only application code
+that could still do harm is the code that replays the log. A `Machine` only applies recorded changes to its
+rows. Another `StateMachine` may write to files of its own, and would even erase them in ``reset``, so the
+operator has to name the machine to use.
 """
 
 import asyncio
@@ -72,11 +73,12 @@ def drill(
     config_file: str | None,
     as_json: bool,
 ) -> None:
-    """Prove a backup: restore it into a temporary directory, and start the machine.
+    """Test a backup: restore it into a temporary directory, and start the machine.
 
     The default is the continuous backup at [backup] url. For each configured group, the command prints
-    the point that it has reached and the time that this took. It exits with status 1 if a group fails.
-    If a group has had several clusters, it proves each of them, unless you name a cluster or a point.
+    the last entry that it has restored and how long this took. It exits with status 1 if a group fails. A
+    group gets a new cluster id at each forced recovery. If the backup holds several such clusters, the
+    command tests each of them, unless you pass --cluster or --until.
 
     It is safe on a production host. It only reads the backup, opens no port and no configured store, and
     runs no timer, task or migration. TMPDIR needs room for the restored data.
@@ -125,7 +127,10 @@ class _Proof(NamedTuple):
 
 
 def _find_clusters(source: str, config: Config, machine: str | None) -> list[str]:
-    """Return the clusters of the configured group in a continuous backup."""
+    """Return the ids of the configured group's clusters that a continuous backup holds.
+
+    A group gets a new cluster id each time that it is recovered or restored as a new cluster.
+    """
     if not is_url(source):
         return []
     with TemporaryDirectory(prefix="mosaik-drill-") as directory:
@@ -149,7 +154,10 @@ def _naming_cluster(cluster: str) -> Generator[None]:
 def _prove(
     source: str, config: Config, machine: str | None, point: Point | None, clusters: tuple[str, ...]
 ) -> _Proof:
-    """Restore one cluster of the configured group, and start it."""
+    """Restore the configured group into a temporary directory, and start it there.
+
+    Return its group id, its cluster id, and the index and time of the last restored entry.
+    """
     with TemporaryDirectory(prefix="mosaik-drill-") as directory, _without_node_logs():
         isolated = _isolate(config, Path(directory), machine)
         identity, instance = _load(isolated, config.group.machine, machine)
@@ -178,7 +186,11 @@ def _isolate(config: Config, directory: Path, machine: str | None) -> Config:
 def _load(
     config: Config, configured: str | None, named: str | None
 ) -> tuple[GroupConfig, StateMachine[Any, Any, Any]]:
-    """Return the group's parameters and its machine, unless that could change production's files."""
+    """Return the group's parameters and a new machine, or raise `ConfigError` if the machine may write files.
+
+    ``configured`` is the machine's name in the configuration, and ``named`` is the value of ``--machine``.
+    With that option, the operator confirms that the machine does not write to production's files.
+    """
     if config.group.machine is not None:
         search_working_directory()
         module, _, attribute = config.group.machine.partition(":")
@@ -211,7 +223,10 @@ def _require_harmless(machine: type[Any], configured: str | None, named: str | N
 def _restore(
     source: str, config: Config, group: GroupConfig, until: Point | None, clusters: tuple[str, ...]
 ) -> tuple[bytes, Moment]:
-    """Restore one group into the node's directory. Return the backup's cluster id, and the point."""
+    """Restore one group into the data directory of the drill's node.
+
+    Return the cluster id in the backup, and the index and time of the last restored entry.
+    """
     with plan_restore(
         [source],
         new_cluster=True,
@@ -264,7 +279,10 @@ async def _wait_until_online(group: Group[Any, Any, Any]) -> None:
 
 @contextmanager
 def _without_node_logs() -> Generator[None]:
-    """Keep the warnings of the drill's node, such as of held tasks, from production's logs and from cron."""
+    """Discard mosaik's log records within the block, so that they reach neither production's logs nor cron.
+
+    The drill's node logs warnings that need no action, for example that it does not run its tasks.
+    """
     logger, handler = get_logger("mosaik"), logging.NullHandler()
     propagates, logger.propagate = logger.propagate, False
     logger.addHandler(handler)

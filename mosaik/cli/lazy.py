@@ -23,9 +23,9 @@ class LazyCommand(NamedTuple):
 
 
 def _import_frozen(name: str) -> ModuleType:
-    """Import a module, and hide it from the garbage collector.
+    """Import a module with the garbage collector disabled, and then exempt all objects with `gc.freeze`.
 
-    That would scan the new classes and functions in vain, during the import and again at the exit.
+    The collector would scan the new classes and functions for nothing, during the import and again at exit.
     """
     if name in sys.modules or not gc.isenabled():
         return import_module(name)

@@ -18,9 +18,9 @@ def search_working_directory() -> None:
 
 
 def allow_local_stores(texts: Iterable[str]) -> None:
-    """Search the working directory if one of these arguments or settings names a store class.
+    """Put the working directory on ``sys.path`` if one of these texts is a URL that names a store class.
 
-    Other commands must not run code from the directory in which an operator happens to be.
+    Without such a URL, the command must not run code from the directory in which an operator happens to be.
     """
     if any(map(_CLASS_URL.search, texts)):
         search_working_directory()

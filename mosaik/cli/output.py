@@ -77,7 +77,10 @@ class _WarningPrinter(logging.Handler):
 
 
 def print_admin_warnings() -> list[str]:
-    """Print the warnings of `mosaik.admin` until the current command ends, and add them to the result."""
+    """Print the warnings that `mosaik.admin` logs until the current command ends.
+
+    Return a list, to which each of these warnings is appended.
+    """
     logger, handler = get_logger("mosaik.admin"), _WarningPrinter()
     logger.addHandler(handler)
     click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
@@ -202,7 +205,10 @@ def format_members(report: GroupReport) -> list[str]:
 
 
 def format_pending(report: GroupReport) -> list[str]:
-    """Format the changes of the machine that are not in force, and why, after an empty line."""
+    """Return the lines that list the machine's schema changes which are not active yet, and the reason.
+
+    The first line is empty. If there is nothing to report, the list is empty.
+    """
     if not report.pending_changes and not report.pending_reason:
         return []
     reason = f": {report.pending_reason}" if report.pending_reason else ""
@@ -212,7 +218,10 @@ def format_pending(report: GroupReport) -> list[str]:
 
 
 def format_problems(report: GroupReport) -> list[str]:
-    """Format the notes on the store and each problem with its remedy, after empty lines."""
+    """Return the lines that describe the group's problems with their remedies, and any notes on its store.
+
+    Each paragraph begins with an empty line.
+    """
     lines: list[str] = []
     if report.log is not None and report.log.unserved:
         groups = ", ".join(group[:10] for group in report.log.unserved)
@@ -241,12 +250,12 @@ def format_size(size: float) -> str:
 
 
 def format_components(components: Mapping[str, str]) -> str:
-    """Format the components of a group id as ``name=value`` pairs."""
+    """Format the parameters from which a group id is computed as ``name=value`` pairs."""
     return ", ".join(f"{name}={printable(value)}" for name, value in components.items())
 
 
 def format_suspect(first: int, last: int) -> str:
-    """Describe a suspect tail: corrupt entries that may or may not have been acknowledged."""
+    """Describe a range of corrupt entries at the end of a log, which may have been acknowledged."""
     return f"{first} to {last} (corrupt; may have been acknowledged)"
 
 
@@ -290,7 +299,10 @@ class ProgressBar:
 
 @contextmanager
 def progress_bar(label: str, total: int | None, unit: str = "entries") -> Generator[ProgressBar]:
-    """Show progress on standard error while the block runs. This is a `ProgressTracker`."""
+    """Show progress on standard error while the block runs. Call the yielded bar to advance it.
+
+    This function can be passed wherever a `ProgressTracker` is expected.
+    """
     bar = _rich_progress(unit)
     if bar is None:
         yield ProgressBar(label, total, unit, None)

@@ -94,7 +94,7 @@ def plan(
     snapshots: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Plan a new cluster from the surviving stores.
+    """Write a plan for restarting a group that has lost its quorum from the surviving stores.
 
     URLS are all surviving stores, or copies of them. The newest log or snapshot is chosen, and the plan
     says which entries are lost. No plan is written if the configured continuous backup is newer, or cannot

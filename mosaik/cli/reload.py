@@ -48,8 +48,9 @@ def reload(
 ) -> int:
     """Reload this host's node, and exit with the outcome.
 
-    The node reloads its group keys, its ticket and the issuer's keys. If it runs a command, it also
-    checks and deploys new code. SIGHUP does the same, but tells the outcome only to the log.
+    The node reloads its group keys, its ticket (a signed token that admits it to a group), and the keys that
+    verify tickets. If it was started as `mosaik node -- COMMAND`, it also checks and deploys new code. SIGHUP
+    does the same, but tells the outcome only to the log.
 
     The status is 0 only if all of that was reloaded, and the code is deployed or unchanged.
     """
@@ -75,7 +76,10 @@ def reload(
 
 
 def ask_node(home: Path, timeout: float) -> Result:
-    """Let the node at ``home`` reload, and wait for up to ``timeout`` seconds."""
+    """Ask a node on this host to reload, and return the outcome. Wait for up to ``timeout`` seconds.
+
+    ``home`` identifies the node. It is usually the data directory; see `home_of`.
+    """
     if not local_socket.HAS_LOCAL_SOCKETS:
         return Result(Outcome.FAILED, "a node cannot be reloaded on Windows; restart it")
     try:

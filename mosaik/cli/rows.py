@@ -1,4 +1,4 @@
-"""How the commands print the change of a row."""
+"""Formats the change of a row, which is one item of a `Machine`'s attribute, as JSON or as a diff."""
 
 from typing import Any
 
@@ -8,7 +8,10 @@ from mosaik.admin.state.text import to_json, value_text
 
 
 def change_fields(change: RowChange) -> dict[str, Any]:
-    """Return the JSON fields of a change, without its cause. An absent value has no field."""
+    """Return the JSON fields of a changed row: its attribute, its key, and its values before and after.
+
+    A value that does not exist, such as the value before an insert, is left out.
+    """
     values = {"key": change.key, "before": change.before, "after": change.after}
     present = {name: to_json(each) for name, each in values.items() if each is not NoValue.ABSENT}
     return {"attribute": change.attribute, **present}

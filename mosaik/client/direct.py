@@ -1,4 +1,7 @@
-"""A blocking caller's first attempt at a lone query, on its own thread.
+"""Lets a blocking client send a query from the caller's own thread, on a second, *direct* connection.
+
+This is done only for a *lone* query, which is one that is made while no other call is unfinished. All other
+calls go through the `Dispatcher`, which runs on the event loop's thread.
 
 Theory of operation
 -------------------
@@ -70,12 +73,12 @@ _RESULT: Final = Outcome.RESULT
 
 
 class Unfinished(NamedTuple):
-    """A first attempt that had no plain result.
+    """Says that a query on the direct connection gave no result, so the event loop must continue it.
 
     Attributes:
-        elapsed: The seconds that it took.
+        elapsed: The seconds that the attempt took.
         reply: The member's reply, if there was one.
-        spec: The spec under which the member wrote it.
+        spec: The machine schema with which the member encoded that reply.
     """
 
     elapsed: float
@@ -87,7 +90,10 @@ NOT_TRIED: Final = Unfinished(0.0)
 
 
 class _DirectConnection:
-    """A second connection to the member of ``main``. Only the holder of ``lock`` may exchange or decode."""
+    """A second connection to the member that ``main`` is connected to, for use by the callers' threads.
+
+    A thread must hold ``lock`` to call `exchange` or `decode`.
+    """
 
     def __init__(
         self, link: DirectLink, own: Connection, main: Connection, outcomes: OutcomeCodec
@@ -134,7 +140,10 @@ class _DirectConnection:
 
 
 class DirectReads:
-    """The direct connection of one client. `attempt` runs on any thread, and the rest on the event loop."""
+    """Opens, uses and closes the connection on which a blocking client's threads send their own queries.
+
+    `attempt` runs on any thread. The other methods run on the event loop.
+    """
 
     def __init__(
         self, transport: Transport, credentials: Credentials, dispatcher: Dispatcher
@@ -151,7 +160,10 @@ class DirectReads:
         self._is_closed = False
 
     def attempt(self, read: Read) -> Any:
-        """Return the result of a query, or `Unfinished` if the caller must pass it to `resume`."""
+        """Try a query on the calling thread, and return its result.
+
+        Returns `Unfinished` if the query was not tried or gave no result. The caller must then call `resume`.
+        """
         direct, dispatcher = self._connection, self._dispatcher
         if (
             direct is None
@@ -181,7 +193,7 @@ class DirectReads:
             direct.lock.release()
 
     def resume(self, read: Read, attempt: Unfinished) -> Pending[Any]:
-        """Pass a query to the dispatcher, with what its first attempt has found."""
+        """Continue a query on the event loop after `attempt` gave no result, and return its future."""
         dispatcher, connection = self._dispatcher, self._dispatcher.connection
         if connection is not None and dispatcher.has_lone_caller():
             self._on_lone_query(connection)
@@ -210,7 +222,7 @@ class DirectReads:
         self._task = None
 
     async def _serve(self, transport: TlsTransport, main: Connection) -> None:
-        """Open a connection, and keep it while it is used and ``main`` is open."""
+        """Open the direct connection, and close it when it is idle or the ``main`` connection has closed."""
         assert self._credentials.machine is not None
         try:
             link, own = await connect_directly(transport, main, self._credentials)
@@ -236,13 +248,17 @@ class DirectReads:
 
 
 def _is_suitable(connection: Connection) -> bool:
-    """Return True if the client will stay with this member, and its queries need no adapter."""
+    """Return True if a direct connection to this member is worth using.
+
+    The member must be a healthy leader, so that the client will stay with it. Its code must also accept the
+    client's queries as they are, without a conversion to another schema.
+    """
     is_healthy_leader = connection.is_leader and not connection.status.problem
     return is_healthy_leader and connection.differences.queries is None
 
 
 async def _wait_for_close(connection: Connection) -> None:
-    """Wait until a connection has closed, but at most for a period."""
+    """Wait until a connection has closed, but for at most `_PERIOD` seconds."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_PERIOD):
             await connection.ended.wait()

@@ -32,7 +32,10 @@ async def back_up_groups(
     history: bool,
     on_progress: Callable[[int], None],
 ) -> tuple[str, int]:
-    """Like `Operator.backup`, for every group with one of these keys."""
+    """Back up every group that has one of these keys into a new directory, with one file for each group.
+
+    Returns the directory's path and the total bytes. The other arguments are those of `Operator.backup`.
+    """
     groups: dict[Digest, Settings] = {}
     for settings in keys:
         async with Operator(**settings) as operator:
@@ -59,14 +62,17 @@ async def back_up_groups(
 
 
 class BackupSummary(NamedTuple):
-    """The last entry of each group in a backup, and the groups of its member that it lacks."""
+    """The last entry of each group in a backup, and the groups of the backed-up node that it leaves out."""
 
     points: dict[bytes, Moment]
     omitted: list[bytes]
 
 
 def summarize(backup: Path, report: Callable[[int], None]) -> BackupSummary | None:
-    """Read a file or such a directory back. Return None if its encryption key is not in use."""
+    """Verify a backup file, or a directory of backup files, and return a summary of its contents.
+
+    Returns None if the backup is encrypted with a key that this process does not have.
+    """
     files = sorted(backup.iterdir()) if is_dir(backup) else [backup]
     try:
         parts = [check_backup(file, report) for file in files]

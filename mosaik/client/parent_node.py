@@ -1,4 +1,4 @@
-"""How the command of ``mosaik node -- COMMAND`` finds that node.
+"""How a program that ``mosaik node -- COMMAND`` has started finds that node, its *parent node*.
 
 One environment variable names the node's configuration file, and the options that concern a client. It
 holds paths and addresses, and no secret. The usual variables would not do, because they would also
@@ -58,7 +58,10 @@ def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
 def describe_node(
     config_file: str | None, arguments: Mapping[str, Any], witness_files: LockedFiles | None = None
 ) -> dict[str, str]:
-    """Return the environment variables for the command of a node with this file and these overrides."""
+    """Return the environment variables through which a node's child process finds the node.
+
+    ``config_file`` is the node's configuration file, and ``arguments`` are its overrides of the settings.
+    """
     inherited_file = os.environ.get(PATH_VARIABLE)
     with suppress(ConfigError):
         if inherited_file and names_credential(inherited_file) is not False:
@@ -82,9 +85,11 @@ def has_parent_node() -> bool:
 
 
 def parent_witness_files() -> LockedFiles | None:
-    """Return the directory in which the parent node's member testifies; see `mosaik.replica.witness`.
+    """Return the directory in which the parent node publishes its Raft term, or None if there is none.
 
-    Every client may look there, however it was configured, because a file is named after its cluster.
+    A client sends that term with its queries, which can save the leader a round of heartbeats; see
+    `mosaik.replica.witness`. Every client may look there, however it was configured, because each file is
+    named after its cluster.
     """
     try:
         return msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode).witness_files
@@ -93,10 +98,10 @@ def parent_witness_files() -> LockedFiles | None:
 
 
 def load_client_config(path: str | os.PathLike[str] | None) -> Config:
-    """Like `Config.load`, but without a path, the settings of the parent node come first.
+    """Load a client's configuration like `Config.load`, but default to the settings of the parent node.
 
-    A ``MOSAIK_CONFIG`` that was set for the command alone counts as a path. It may name a credential
-    with fewer rights, or another cluster.
+    If ``MOSAIK_CONFIG`` was set for the child process alone, it is treated like ``path``, because it may name
+    a credential with fewer rights, or another cluster.
     """
     if not has_parent_node():
         return Config.load(path)
@@ -115,7 +120,10 @@ def load_client_config(path: str | os.PathLike[str] | None) -> Config:
 
 
 def is_restricting(path: str | os.PathLike[str]) -> bool:
-    """Return True if a file is not the parent node's, and may name a credential."""
+    """Return True if a configuration file may limit this process to the rights of a client credential.
+
+    That is so if the file is not the parent node's own, and names a credential or an unreadable key file.
+    """
     is_inherited = _is_file_of(_read_parent_node(), os.fspath(path))
     return not is_inherited and names_credential(path) is not False
 

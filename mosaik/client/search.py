@@ -112,9 +112,9 @@ class MemberSearch(Generic[C]):
         self._learned = list(newest_first)[:_MAX_ADDRESSES]
 
     def demote(self, address: str) -> None:
-        """Dial an address late, because its member has failed.
+        """Move an address to the end of the dialing order, because its member has failed.
 
-        The others are shuffled, so that the member's clients do not all queue at the same successor.
+        The other addresses are shuffled, so that the member's clients do not all dial the same member next.
         """
         self._rush_ends = asyncio.get_running_loop().time() + _RUSH
         random.shuffle(self._bootstrap)
@@ -122,23 +122,33 @@ class MemberSearch(Generic[C]):
             addresses.sort(key=address.__eq__)
 
     def busy_time(self) -> float:
-        """Return the seconds by which the members' handshakes may still prolong an election.
+        """Return for how many more seconds the members are probably busy with the handshakes of clients.
 
-        It does not pace the dials of a search, because a silent address would hold up all later ones.
+        Those handshakes can prolong an election, so the client waits that much longer for one. A search does
+        not delay its dials by this time, because a silent address would hold up all later ones.
         """
         return max(self._rush(), self._busy_until - asyncio.get_running_loop().time())
 
     def _rush(self) -> float:
-        """Return the seconds for which a slow answer is normal, and more dials would only slow it."""
+        """Return the seconds that remain of the period in which a failed member's clients reconnect.
+
+        During that period a slow answer is normal, and more dials would only slow it further.
+        """
         return max(0.0, self._rush_ends - asyncio.get_running_loop().time())
 
     def deferral(self, address: str) -> float:
-        """Return the seconds for which a queued dial can wait, because an earlier address answers."""
+        """Return the seconds for which a dial to ``address`` should wait before it starts.
+
+        It waits while an address that was dialed earlier is still completing handshakes with other clients.
+        """
         earlier = takewhile(address.__ne__, self._unanswered)
         return max(map(self._patience, earlier), default=0.0)
 
     def shared(self) -> list[str]:
-        """Return the bootstrap addresses that are no member's own, and may stand for several."""
+        """Return the bootstrap addresses that no member advertises, such as that of a load balancer.
+
+        Such an address may lead to several members.
+        """
         return [address for address in self._bootstrap if address not in self._learned]
 
     def addresses(self) -> list[str]:
@@ -155,10 +165,10 @@ class MemberSearch(Generic[C]):
         stop: asyncio.Event | None = None,
         browse: bool = False,
     ) -> C | None:
-        """Return the first accepted connection, or None. The other connections are closed.
+        """Dial the known addresses, and return the first connection that passes ``accepts``, or None.
 
-        ``among`` replaces the known addresses, and also mDNS unless ``browse`` is set. The members in
-        ``avoid`` are skipped.
+        The other connections are closed. ``among`` replaces the known addresses, and also mDNS unless
+        ``browse`` is set. The members in ``avoid`` are skipped.
         """
         found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
         dialled: set[str] = set()
@@ -226,9 +236,10 @@ class MemberSearch(Generic[C]):
         return None if found.cancelled() else found.result()
 
     async def _find_any(self, is_wanted: Callable[[Affiliation], bool]) -> str | None:
-        """Dial all known addresses at once, and return one with a wanted member of any cluster, or None.
+        """Dial all known addresses at once, and return one whose member passes ``is_wanted``, or None.
 
-        A member that refuses the client's ticket, credential or machine counts, since its cluster is unknown.
+        The member may belong to any cluster. A member that refuses the client's ticket, credential or machine
+        is taken as a match, because its cluster is unknown.
         """
         found: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
@@ -263,7 +274,10 @@ class MemberSearch(Generic[C]):
         offer: Callable[[C], bool],
         on_error: Callable[[MosaikError], None],
     ) -> None:
-        """Offer the members at an address, until ``offer`` returns True or no new node answers."""
+        """Dial an address repeatedly, and pass the connection to each node that answers there to ``offer``.
+
+        It stops when ``offer`` returns True or no new node answers. An address may lead to several nodes.
+        """
         met = set(avoid)
         for dials in range(_MAX_ADDRESSES):
             before = len(met)
@@ -335,12 +349,19 @@ def addresses_of(members: Iterable[Member]) -> list[str]:
 
 
 def describe_conflict(errors: Iterable[MosaikError]) -> str:
-    """Return a sentence to append, which says what keeps the client from another cluster; or ""."""
+    """Return why the client does not switch to another cluster that it found, or an empty string.
+
+    The text is taken from a `ClusterConflict` among ``errors``, and is meant for the end of an error message.
+    """
     return next((f". {each}" for each in errors if isinstance(each, ClusterConflict)), "")
 
 
 def most_specific(errors: Sequence[MosaikError]) -> MosaikError:
-    """Return the first refusal, or else one error that lists all failures."""
+    """Return the error to report for a failed search for a member.
+
+    That is the first error with which a member refused the client, or else one error that lists all failed
+    dials.
+    """
     errors = [each.refusal if isinstance(each, MemberStarting) else each for each in errors]
     failures = [error for error in errors if isinstance(error, DialError)]
     if len(failures) < len(errors):

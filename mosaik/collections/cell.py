@@ -21,7 +21,7 @@ def _has_value(table: Table) -> bool:
 
 
 class CellReader(Collection[Table], Generic[T]):
-    """A read-only handle of a `Cell`. It is true if the cell has a value."""
+    """A read-only handle of a `Cell`. ``bool(handle)`` is True if the cell has a value."""
 
     _kind = "cell"
 
@@ -62,7 +62,7 @@ class Cell(CellReader[T]):
     def reader(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> CellReader[U]:
-        """Open the cell for reading only, as an observer. The arguments are those of `writer`."""
+        """Open the cell for reading only, on a node that does not vote. The arguments are as for `writer`."""
         return CellReader(network, name, value_type, options)
 
     async def set(self, value: T) -> T | None:
@@ -85,7 +85,7 @@ class Cell(CellReader[T]):
 
 
 class OnceReader(CellReader[T]):
-    """A read-only handle of a `Once`. It is true if the value has been set."""
+    """A read-only handle of a `Once`. ``bool(handle)`` is True if the value has been set."""
 
     _kind = "once"
 
@@ -106,9 +106,12 @@ class Once(OnceReader[T]):
     def reader(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> OnceReader[U]:
-        """Open the variable for reading only, as an observer. The arguments are those of `writer`."""
+        """Open the variable for reading only, on a node that does not vote. See `writer` for arguments."""
         return OnceReader(network, name, value_type, options)
 
     async def set(self, value: T) -> bool:
-        """Store a value unless there is one. Return True if this write won; `get` returns the winner."""
+        """Store a value unless one is already set, and return True if this call stored it.
+
+        If another write came first, `get` returns the value of that write.
+        """
         return await self._write(Exchange(_KEY, None, self._values.encode(value)))

@@ -96,7 +96,7 @@ class Dict(DictReader[K, V]):
         value_type: TypeOf[V2],
         **options: Unpack[OpenOptions],
     ) -> DictReader[K2, V2]:
-        """Open the map for reading only, as an observer. The arguments are those of `writer`."""
+        """Open the map for reading only, on a node that does not vote. The arguments are as for `writer`."""
         return DictReader(network, name, key_type, value_type, options)
 
     async def insert(self, key: K, value: V) -> V | None:

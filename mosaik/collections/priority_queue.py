@@ -150,17 +150,25 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
         capacity: int | None = None,
         **options: Unpack[OpenOptions],
     ) -> PriorityQueueReader[P2, K2, V2]:
-        """Open the queue for reading only, as an observer. The arguments are those of `writer`."""
+        """Open the queue for reading only, on a node that does not vote. See `writer` for the arguments."""
         return PriorityQueueReader(
             network, name, priority_type, key_type, value_type, capacity, options
         )
 
     async def insert(self, priority: P, key: K, value: V) -> bool:
-        """Add an entry, or replace that of its key. Return False if it was evicted at once."""
+        """Add an entry, or replace the entry that has the same key.
+
+        Return False if the queue is at its capacity and a new key has a lower priority than all entries, so
+        that it is evicted at once. Otherwise return True.
+        """
         return bool(await self.extend([(priority, key, value)]))
 
     async def extend(self, entries: Iterable[tuple[P, K, V]]) -> int:
-        """Insert many entries in one write. Return how many of their keys the queue then holds."""
+        """Insert many ``(priority, key, value)`` entries in one write.
+
+        Return how many of their keys are in the queue afterwards. A queue at its capacity may have evicted
+        some of them.
+        """
         items = [
             (self._priorities.encode(priority), self._keys.encode(key), self._values.encode(value))
             for priority, key, value in entries
@@ -220,7 +228,8 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
     ) -> int:
         """Remove the entries whose priorities are from ``low`` to ``high``, and return their number.
 
-        A bound of None is open. ``inclusive`` says whether the range includes ``low``, and ``high``.
+        A bound of None means no limit on that side. The two flags of ``inclusive`` say whether ``low`` and
+        ``high`` themselves belong to the range.
         """
         encode = self._priorities.encode_optional
         return await self._write(queue.RemoveRange(encode(low), encode(high), *inclusive))

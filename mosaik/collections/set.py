@@ -60,7 +60,7 @@ class Set(SetReader[T]):
     def reader(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> SetReader[U]:
-        """Open the set for reading only, as an observer. The arguments are those of `writer`."""
+        """Open the set for reading only, on a node that does not vote. The arguments are as for `writer`."""
         return SetReader(network, name, value_type, options)
 
     async def insert(self, value: T) -> bool:

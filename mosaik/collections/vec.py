@@ -95,7 +95,7 @@ class Vec(VecReader[T]):
     def reader(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> VecReader[U]:
-        """Open the list for reading only, as an observer. The arguments are those of `writer`."""
+        """Open the list for reading only, on a node that does not vote. The arguments are as for `writer`."""
         return VecReader(network, name, value_type, options)
 
     async def push_back(self, value: T) -> int:

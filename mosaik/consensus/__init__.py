@@ -9,6 +9,18 @@ inputs and the time to `Consensus.step`, and carries out the `Effects` that it r
 * `membership`: bootstrap, joining, leaving and configuration changes.
 * `faults`: recovery from a corrupt log tail, a rolled-back store, and the loss of volatile voters.
 * `state`: the data that these modules operate on.
+
+These terms are used throughout the package:
+
+* A *peer* is a node of the group, and a *bond* is the connection to a peer.
+* A *replica* is a node's copy of the log. A replica that erases its log on purpose continues as a new
+  *incarnation*, with a new id.
+* A *cluster* is the set of replicas that share one log. A group normally has exactly one. To *bootstrap* is
+  to create a cluster, and a replica that belongs to none is *uninitialized*.
+* The *configuration* is the log entry that lists the members. A member is a *voter*, or a *learner* that
+  receives the log but has no vote.
+* The *hard state* is what a replica stores beside its entries, such as its term and its vote.
+* A *volatile* replica keeps its log only in memory. Any other replica is *durable*.
 """
 
 from mosaik.consensus.effects import LAST_VOTER as LAST_VOTER

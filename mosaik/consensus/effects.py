@@ -1,4 +1,7 @@
-"""The outputs of `Consensus.step`. The driver carries them out and makes no protocol decisions itself."""
+"""The outputs of `Consensus.step`: writes, messages and results for the driver, its caller, to carry out.
+
+The driver does all I/O, and makes no protocol decisions itself.
+"""
 
 from enum import StrEnum
 from typing import Any, Final
@@ -14,9 +17,10 @@ LAST_VOTER: Final = "it is the last voter"
 
 
 class Persist(msgspec.Struct, frozen=True, gc=False):
-    """A request to write a batch durably and then pass `Persisted`. At most one is in flight.
+    """A request that the driver write a batch durably, and then pass `Persisted` to the next step.
 
-    If the store is full, pass `WriteRefused` instead.
+    If the store is full, the driver passes `WriteRefused` instead. At most one write is in progress at a
+    time.
     """
 
     sequence: int
@@ -24,14 +28,17 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
 
 
 class Outgoing(msgspec.Struct, frozen=True, gc=False):
-    """A message to send over the bond with `peer`. It is dropped if there is no such bond."""
+    """A message to send over the connection to `peer`. It is dropped if that peer is not connected."""
 
     peer: bytes
     envelope: Envelope
 
 
 class Fetch(msgspec.Struct, frozen=True, gc=False):
-    """A request to read the entries from `first` to `last`, up to `limit` bytes, and then pass `Fetched`."""
+    """A request that the driver read the log entries `first` to `last` from the store, up to `limit` bytes.
+
+    The driver passes them to a later step as `Fetched`.
+    """
 
     first: int
     last: int
@@ -39,10 +46,10 @@ class Fetch(msgspec.Struct, frozen=True, gc=False):
 
 
 class DownloadSnapshot(msgspec.Struct, frozen=True):
-    """A request to copy a snapshot from `peer` and then pass `SnapshotReceived`.
+    """A request that the driver copy a snapshot from `peer`, and then pass `SnapshotReceived` to a step.
 
-    It is repeated with every offer. The driver finishes a download in progress even if a newer snapshot is
-    offered, or else a replica might never catch up under steady writes.
+    It is repeated whenever the leader offers its snapshot. The driver finishes a download in progress even if
+    a newer snapshot is offered, or else a replica might never catch up under steady writes.
     """
 
     peer: bytes
@@ -71,9 +78,7 @@ class Refused(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadReady(msgspec.Struct, frozen=True, gc=False):
-    """The result of a `ReadRequest`: the read is linearizable on any state machine that has applied
-    `index`.
-    """
+    """The result of a `ReadRequest`: the read is linearizable once the log is applied up to `index`."""
 
     token: int
     index: int
@@ -115,14 +120,13 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
 
 class BootstrapProgress(msgspec.Struct, frozen=True):
-    """What an uninitialized replica is waiting for before it bootstraps.
+    """What a replica that belongs to no cluster yet is waiting for before it creates one.
 
     Attributes:
         candidates: The number of replicas that could be initial voters, including this one.
         expected: The largest `bootstrap_expect` among the nodes without a log.
-        may_join: A bonded peer has a log, or has not yet said whether it has one.
-        mixed: Both durable and volatile replicas are present. Only the durable ones can be initial
-            voters.
+        may_join: A connected peer has a log, or has not yet said whether it has one.
+        mixed: Both durable and in-memory replicas are present. Only the durable ones can be initial voters.
     """
 
     candidates: int
@@ -139,11 +143,11 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             applied.
         held_index: At the leader, a quorum stores the entries up to here. Those above `commit_index` wait
             for a read lease.
-        cluster_id: The cluster that the replica is bound to; empty while it is uninitialized.
-        bootstrapped: The cluster's bootstrap is committed, so it may accept commands.
+        cluster_id: The cluster that the replica belongs to; empty if it has none yet.
+        bootstrapped: The entry that creates the cluster is committed, so it may accept commands.
         online: This replica is the leader, or follows a leader whose log matches its own.
         configuration: The newest configuration in the log, committed or not.
-        lost: A majority of the voters was volatile and lost the log. Writes are refused.
+        lost: A majority of the voters kept the log in memory and lost it. Writes are refused.
         quarantined: This store was rolled back and no longer takes part.
         catch_up_index: An index that covers everything committed when this replica first heard from
             the current leader; 0 until it is known.
@@ -153,10 +157,11 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
         pruned_index: The last index that is durably pruned from this cluster's log. A state machine that has
             applied less must be restored from `snapshot`.
         timeouts: The timeouts in force; None if they are the declared ones.
-        suspect_index: The last index of the suspect tail; 0 if there is none.
-        awaits_vote: The leader will promote this replica; see `membership.succession`.
+        suspect_index: The last index of the unreadable entries at the end of the log; 0 if there are none.
+        awaits_vote: The leader will make this replica a voter; see `membership.succession`.
         suspects_loss: A majority has probably restarted under new identities; see `faults.volatile`.
-        fenced: See `HardState.fenced`.
+        fenced: The index at which this replica's state differed from the majority's, or 0; see
+            `HardState.fenced`.
     """
 
     term: int
@@ -195,8 +200,8 @@ class Effects(msgspec.Struct, kw_only=True):
         deadline: The latest monotonic time, in seconds, for the next step, even without inputs.
         reset_machine: The replica has erased its log. The state machine must start again from
             empty.
-        is_routine: The step skipped housekeeping. Only the indices of the `View` can have changed:
-            `commit_index`, `applicable_index`, `held_index` and `last_index`.
+        is_routine: The step only replicated entries or served reads. Only the indices of the `View` can have
+            changed: `commit_index`, `applicable_index`, `held_index` and `last_index`.
     """
 
     write: Persist | None = None

@@ -1,4 +1,4 @@
-"""When a replica may stop its timers, and how it continues afterwards.
+"""Quiescence: when the replica of an idle group may stop its timers and heartbeats, and how it resumes.
 
 Theory of operation
 -------------------
@@ -60,7 +60,11 @@ def _leader_idle_until(core: Core) -> float | None:
 
 
 def _is_up_to_date(core: Core, replica: Replica, progress: Progress) -> bool:
-    """Return True if a member has acknowledged everything, and no promotion waits for heartbeats."""
+    """Return True if the leader may stop sending heartbeats to a member.
+
+    The member must have acknowledged the whole log and replied recently. A member without a vote must also
+    have been caught up for as many heartbeats as its promotion to voter requires.
+    """
     is_counted = progress.catch_up.heartbeats >= CAUGHT_UP_HEARTBEATS
     return (
         progress.match_index == progress.sent_commit == core.commit_index

@@ -10,7 +10,10 @@ T = TypeVar("T", int, bytes)
 
 
 class _Attribute(Generic[T]):  # noqa: PLW1641 - it is not a value
-    """An attribute of the items in a range. Comparing it returns a condition."""
+    """One attribute of a stored key or of a range of keys, such as the value or the version.
+
+    Comparing this object with ``==``, ``<`` and so on returns a transaction's condition instead of a bool.
+    """
 
     def __init__(self, keys: Range, field: Field) -> None:
         self._keys: Final = keys

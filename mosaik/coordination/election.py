@@ -51,7 +51,7 @@ class Election:
         return lease
 
     async def resign(self) -> None:
-        """Release the lease of the last `campaign` that was won, so that the next candidate leads."""
+        """Give up the leadership that the last `campaign` won, so that the next candidate becomes leader."""
         if self._lease is not None:
             await self._lease.release()
 
@@ -62,7 +62,8 @@ class Election:
     async def observe(self, *, timeout: float = DEFAULT_TIMEOUT) -> AsyncGenerator[Holder | None]:
         """Yield the current leader, and then each change. None means that there is no leader.
 
-        An observer that falls behind the history, or reaches a new cluster, skips to the current leader.
+        The iterator skips to the current leader if it falls so far behind that the group no longer keeps the
+        missed changes, or if the group starts again as a new cluster, as after a restore.
 
         Raises:
             QueryOffline: No quorum could be reached for ``timeout`` seconds.

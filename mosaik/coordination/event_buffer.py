@@ -1,10 +1,11 @@
-"""The events that have arrived for a `Watch`, and the request that brings more.
+"""Buffers the events that have arrived for a `Watch`, and requests more from a member.
 
 Theory of operation
 -------------------
-A request stays open between the steps of the iteration, and the member pushes events to it. Each part and
-the final page move the position, from which the next request continues on any member. A cancelled step
-leaves the request open too, or a reader with a short timeout would never move its position.
+A request stays open between the steps of the iteration, and the member pushes events to it. Each pushed
+batch, and the page of events that ends the request, advance the watch's position in the sequence of events.
+The next request continues from that position, on any member. A cancelled step leaves the request open too, or
+a reader with a short timeout would never move its position.
 
 At most one request is open, and only a reader that finds the buffer empty starts one. A request brings at
 most two pages, so that is all that a watch holds if it is not read.
@@ -35,9 +36,11 @@ _SIGNING: Final = "mosaik watch position 1"
 
 
 class EventBuffer:
-    """The unread ``events`` of a watch, which reach up to the revision ``since``.
+    """Holds the events that a watch has received but not yet yielded.
 
-    ``cluster`` is the one that the revisions belong to. If it is empty, the first reply decides.
+    ``since`` is the revision up to which all events have been received. Revisions are only meaningful within
+    one cluster, and a restore starts a new one. So ``cluster`` is the id of the cluster that sent the events.
+    If it is empty, the first reply sets it.
     """
 
     def __init__(
@@ -56,19 +59,30 @@ class EventBuffer:
         self._deadline = 0.0
 
     def signing_key(self) -> bytes:
-        """Return a secret that is the same on every host for watches of these keys, and for no others."""
+        """Return the secret that signs a position of this watch before the position is handed out.
+
+        The secret is derived from the group key and the watched keys. It is therefore the same on every host
+        for watches of these keys, and differs for other watches.
+        """
         scope = msgspec.msgpack.encode(
             (_SIGNING, key_to_bytes(self._request.key), self._request.prefix)
         )
         return hmac.digest(shared_secret_of(self._target), scope, "sha256")
 
     def restarted(self, since: int | None) -> "EventBuffer":
-        """End this buffer's request, and return a new buffer for the same keys in any cluster."""
+        """Cancel this buffer's request, and return an empty buffer that watches the same keys.
+
+        The new buffer starts after the revision ``since``. It accepts events from whichever cluster replies
+        first, even if the group has been restored meanwhile.
+        """
         self._cancel()
         return EventBuffer(self._target, replace(self._request, since=since), self._timeout, b"")
 
     def receive(self) -> asyncio.Future[None]:
-        """Wait for a part or a page, which may be empty. See `Watch` for the errors."""
+        """Return a future that completes when the member next sends a batch of events, which may be empty.
+
+        Send a request first if none is open. See `Watch` for the errors.
+        """
         loop = asyncio.get_running_loop() if self._open is None else self._open.get_loop()
         arrival = self._arrival = loop.create_future()
         self._deadline = loop.time() + self._timeout
@@ -88,11 +102,11 @@ class EventBuffer:
             self._open.add_done_callback(self._on_done)
 
     def is_awaited(self) -> bool:
-        """See `Follower`."""
+        """Return True if a reader is waiting for events; see `Follower`."""
         return self._arrival is not None and not self._arrival.done()
 
     def add(self, page: EventPage, cluster: bytes) -> None:
-        """See `Follower`."""
+        """Append the events that a member has sent, and wake the waiting reader; see `Follower`."""
         self.cluster = self.cluster or cluster
         if cluster != self.cluster:
             self._cancel()  # The next request finds that the cluster has been replaced.

@@ -37,7 +37,11 @@ _cleanups: Final[set[asyncio.Task[None]]] = set()
 
 
 async def deliver(target: Target, revocation: Revoke | Withdraw) -> None:
-    """Retry until the target closes or refuses. The TTL is no limit, because an outage does not count."""
+    """Send a command that ends a lease, and retry until it is applied or refused, or the target closes.
+
+    The retries do not stop after the lease's time to live (TTL), because a lease does not age while the group
+    has no leader.
+    """
     with suppress(MosaikError):
         while True:
             with suppress(Offline, OutcomeUnknown):
@@ -47,7 +51,10 @@ async def deliver(target: Target, revocation: Revoke | Withdraw) -> None:
 
 
 async def clean_up(work: Coroutine[Any, Any, None]) -> None:
-    """Run a revocation that outlives a cancelled caller."""
+    """Run ``work``, which ends a lease, in a background task, and wait up to two seconds for it.
+
+    The task continues after that time, and also if the caller is cancelled.
+    """
     task = asyncio.create_task(work)
     _cleanups.add(task)
     task.add_done_callback(_cleanups.discard)
@@ -57,12 +64,13 @@ async def clean_up(work: Coroutine[Any, Any, None]) -> None:
 class Lease:
     """A lease that this process holds and renews in the background. `KV.lease` returns one.
 
-    The lease ends when it is released, or when the group has seen no renewal for its TTL. Its keys
-    are then deleted. The holder considers it lost before the group can end it, and as soon as its
-    client or group is in contact with another cluster than the one that granted it.
+    The lease ends when it is released, or when the group has seen no renewal for its time to live (TTL). The
+    keys that were put with the lease are then deleted. The holder considers the lease lost before the group
+    can end it. It also does so as soon as it learns that the group has started again as a new cluster, as
+    after a restore.
 
-    Leaving an ``async with`` block releases the lease. If it was lost meanwhile, that raises
-    `LeaseLost`, unless the block is already raising another exception.
+    Leaving an ``async with`` block releases the lease. If it was lost meanwhile, that raises `LeaseLost`,
+    unless the block is already raising another exception.
 
     Attributes:
         id: The lease's id in the group.

@@ -113,7 +113,10 @@ class Lock:
         return lease
 
     async def _attempt(self) -> LockLease | None:
-        """Queue once. Return None if the lease is lost before the lock is granted."""
+        """Join the lock's queue with a new lease, and return the lease once it holds the lock.
+
+        Return None if the lease is lost before the lock is granted.
+        """
         sent_at = asyncio.get_running_loop().time()
         request = replace(self._request, nonce=int.from_bytes(os.urandom(8)) >> 1)
         reply = asyncio.ensure_future(execute(self._target, request))
@@ -139,7 +142,10 @@ class Lock:
             await deliver(self._target, Withdraw(request.nonce))
 
     async def _wait_for_grant(self, lease: Lease, since: int) -> int:
-        """Return the fencing token, or 0 if the lease is lost first."""
+        """Wait until the lock is granted to ``lease``, and return the fencing token.
+
+        Return 0 if the lease is lost first.
+        """
         key, wait = grant_key(self.name, lease.id), min(lease.ttl, MAX_WAIT)
         request = EventRequest(key, False, since, wait=wait)
         while lease.is_held:

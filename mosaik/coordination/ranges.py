@@ -1,4 +1,7 @@
-"""The caller's side of a read in steps; see `mosaik.machines.key_value.ranges`."""
+"""Assembles the result of a large read of keys, which the store returns one page at a time.
+
+See `mosaik.machines.key_value.ranges` for the store's side.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -17,7 +20,11 @@ _MAX_RESTARTS: Final = 2
 
 
 async def read_whole(start: Callable[[], Awaitable[R]], read: Read) -> R:
-    """Run a query and finish it. Start again if its revision is lost, as when another member takes over."""
+    """Run the query ``start``, fetch its remaining pages with ``read``, and return the whole result.
+
+    All pages are read at one revision. If that revision is no longer kept, as when another member takes over
+    the read, start again, at most twice.
+    """
     restarts = 0
     while True:
         first = await start()
@@ -32,7 +39,7 @@ async def read_whole(start: Callable[[], Awaitable[R]], read: Read) -> R:
 
 
 async def finish_page(read: Read, page: Page) -> Page:
-    """Read the rest of a page, and return the whole result."""
+    """Fetch the pages that follow ``page`` with ``read``, and return all their items as one `Page`."""
     if (request := page.rest) is None:
         return page
     steps = [page]
@@ -55,7 +62,7 @@ async def finish_page(read: Read, page: Page) -> Page:
 
 
 async def finish_outcome(read: Read, outcome: Outcome) -> Outcome:
-    """Finish every page of a transaction's outcome."""
+    """Return a transaction's outcome in which every partial read result has been fetched in full."""
     results = list(outcome.results)
     for number, each in enumerate(results):
         if not isinstance(each, Page):

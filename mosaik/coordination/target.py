@@ -1,4 +1,4 @@
-"""What the handles need from a `Client` or a `Group`."""
+"""The calls that `KV`, `Lock`, `Election` and `Watch` make on their target, a `Client` or a `Group`."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -24,7 +24,10 @@ _NEEDS_KEY_VALUE: Final = (
 
 
 class _Cluster(Protocol):
-    """The id of the cluster that a target was last in contact with. It is empty before the first."""
+    """An observable value: the id of the cluster that the target last heard from, or empty if none yet.
+
+    A group gets a new cluster id when it starts again, as after a restore.
+    """
 
     value: bytes
 
@@ -63,18 +66,25 @@ class Target(Protocol):
         ...
 
     def read_events(self, request: EventRequest, /) -> Awaitable[EventPage]:
-        """Return the next events, waiting for one if necessary."""
+        """Return the next changes that match the request. If there is none yet, wait for one."""
         ...
 
 
 class _Member(Target, Protocol):
-    """A `Group`. Unlike a client's, its ``query`` does not outlast an election."""
+    """The methods of a target that is a `Group`.
+
+    Unlike a client's ``query``, a group's ``query`` may fail during an election, so the caller must retry.
+    """
 
     def execute(self, command: Any, /, *, timeout: float = ...) -> Awaitable[Applied[Any]]: ...
 
 
 class _Client(Protocol):
-    """A `Client`. Even its weak queries never read an older state than it has seen."""
+    """The methods of a target that is a `Client`.
+
+    Even with the consistency ``"weak"``, which asks no quorum, a client never reads a state that is older
+    than one that it has already seen.
+    """
 
     def query(self, query: Any, consistency: str, /) -> Awaitable[Any]: ...
 
@@ -94,12 +104,19 @@ def check_target(target: Target) -> Target:
 
 
 def cluster_of(target: Target) -> _Cluster:
-    """Return the target's cluster. Right after a reply, it is the cluster that sent the reply."""
+    """Return the observable id of the cluster that the target last heard from.
+
+    A group gets a new cluster id when it starts again, as after a restore. Right after a reply, the id is
+    that of the cluster which sent the reply.
+    """
     return target._cluster  # pyright: ignore[reportPrivateUsage]  # only handles need it
 
 
 def returned_of(target: Target) -> ReturnedReader:
-    """Return the reader of a `Machine`'s events, under the newest spec that the target knows."""
+    """Return the decoder for a `Machine`'s events, for the newest schema version that the target knows.
+
+    Raise `ConfigError` if the group's state machine is not a `Machine`.
+    """
     if (returned := target._returned) is None:  # pyright: ignore[reportPrivateUsage]
         raise ConfigError(
             "the group has no events for watch(), which reads those of a Machine. For a "
@@ -114,7 +131,11 @@ def shared_secret_of(target: Target) -> bytes:
 
 
 def require_cluster(target: Target, expected: bytes) -> bytes:
-    """Return the id of the target's cluster. Raise `Compacted` if a read began in another one."""
+    """Return the id of the target's cluster, or raise `Compacted` if it differs from ``expected``.
+
+    ``expected`` is the id at the start of a read, or empty to accept any. The id changes when the group
+    starts again, as after a restore, and the read cannot continue then.
+    """
     cluster = cluster_of(target).value
     if expected not in (b"", cluster):
         raise Compacted(
@@ -149,8 +170,8 @@ async def execute_urgent(target: Target, command: Command[R]) -> R:
 async def query_seen(target: Target, request: Query[R]) -> R:
     """Run a query on a state at least as new as every result that the target has received.
 
-    A client needs no quorum for such a query. A member needs a quorum, because its state goes back while it
-    is rebuilt.
+    A client needs no quorum for such a query. A `Group` runs a linearizable query instead, because a member's
+    own state is temporarily older while the member rebuilds it.
     """
     if _is_member(target):
         return await query(target, request)
@@ -172,16 +193,20 @@ async def query(target: Target, request: Query[R]) -> R:
 def follow_events(
     target: Target, request: EventRequest, timeout: float, follower: Follower
 ) -> asyncio.Future[EventPage]:
-    """Pass on up to a page of events as they happen. The result is the page that follows them.
+    """Ask a member to push events to ``follower`` as they happen, up to one page of them.
 
-    It fails with `QueryOffline` or `TimeoutError` if no quorum answers in time, or if the member is lost
-    after a part. No part arrives once the future is done.
+    The returned future gives the page of events that follows the pushed ones. It fails with `QueryOffline` or
+    `TimeoutError` if no quorum answers in time, or if the member is lost after it has pushed some events.
+    Nothing is pushed once the future is done.
     """
     return target._follow_events(request, timeout, follower)  # pyright: ignore[reportPrivateUsage]
 
 
 def _explain(error: CodecError) -> None:
-    """Add the remedy, unless the error is about a value that `KeyValue` cannot take."""
+    """Add to the error's message that the group's state machine must be `KeyValue`.
+
+    Add nothing if the error is about a value that `KeyValue` cannot take.
+    """
     if " of KeyValue: " not in str(error) and not isinstance(error, FrameTooLarge):
         error.args = (f"{error}. {_NEEDS_KEY_VALUE}",)
 

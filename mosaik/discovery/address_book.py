@@ -1,12 +1,12 @@
 """The last known addresses of the members of this node's groups.
 
-The catalog drops a peer that departs or stays silent for a few minutes, and a starting node knows
-only its bootstrap addresses. If the bootstrap nodes are permanently gone, two live members could
-never find each other again. The address book therefore keeps members' addresses, on disk if the
+The *catalog*, discovery's table of known peers, drops a peer that departs or stays silent for a few minutes,
+and a starting node knows only its bootstrap addresses. If the bootstrap nodes are permanently gone, two live
+members could never find each other again. The address book therefore keeps members' addresses, on disk if the
 node has a data directory. The dialler tries them while they are missing from the catalog.
 
-Any peer can claim to be in a group, under any number of keys. A member that was verified by a bond
-is therefore never evicted in favour of an unverified one.
+Any peer can claim to be in a group, under any number of keys. A member that has proved over a connection that
+it holds the group key is *verified*, and is therefore never evicted in favour of an unverified one.
 """
 
 import asyncio
@@ -50,7 +50,10 @@ _decode: Final = msgspec.json.Decoder(dict[_Hex, _Record]).decode
 
 
 class AddressBook:
-    """The addresses of peers that share, or once shared, a group with this node. ``path`` may be None."""
+    """The addresses of peers that share, or once shared, a group with this node.
+
+    They are saved in the file ``path``, or kept only in memory if ``path`` is None.
+    """
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -60,7 +63,7 @@ class AddressBook:
     def record(self, entry: PeerEntry, *, verified: bool = False) -> None:
         """Record the addresses of a peer that claims to be in one of this node's groups.
 
-        ``verified`` is True if a bond with the peer confirms the claim.
+        ``verified`` is True if the peer has proved over a connection that it holds the group's key.
         """
         before = self._records.pop(entry.peer, None)
         verified = verified or (before is not None and before.verified)

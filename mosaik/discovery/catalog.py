@@ -1,4 +1,4 @@
-"""The table of known peers, and the rules for accepting their entries.
+"""The table of known peers, and the rules for accepting an *entry*: a peer's signed description of itself.
 
 The table is copied on write, and only if a snapshot was taken.
 
@@ -40,7 +40,10 @@ class UpsertResult(Enum):
 
 
 class Tombstone(NamedTuple):
-    """A peer's signed departure. It invalidates the peer's entries up to `version` until it expires."""
+    """The stored, signed announcement that a peer has left the network.
+
+    Until the tombstone expires, the peer's entries up to `version` are refused.
+    """
 
     version: PeerVersion
     raw: bytes
@@ -90,7 +93,7 @@ class Catalog:
         return [signed for signed in self._entries.values() if group in signed.entry.groups]
 
     def tagged(self, tag: Digest) -> list[SignedPeerEntry]:
-        """Return the other peers that have a tag."""
+        """Return the other peers that have published this tag with `Discovery.add_tags`."""
         return [signed for signed in self._entries.values() if tag in signed.entry.tags]
 
     def __contains__(self, peer: object) -> bool:
@@ -105,7 +108,7 @@ class Catalog:
 
 
 class PeerTable:
-    """The mutable table of peer entries and tombstones."""
+    """The mutable table of the known peers' entries, and of the announcements of peers that have left."""
 
     def __init__(self, local: SignedPeerEntry, config: DiscoveryConfig) -> None:
         self._config: Final = config
@@ -164,7 +167,7 @@ class PeerTable:
         )
 
     def upsert(self, signed: SignedPeerEntry, now_ms: int) -> UpsertResult:
-        """Store a verified entry if the rules allow it."""
+        """Store an entry whose signature is verified, unless `classify` refuses it or the table is full."""
         result = self.classify(signed.entry, now_ms)
         if not result.is_accepted:
             return result
@@ -180,7 +183,8 @@ class PeerTable:
     ) -> list[PeerId]:
         """Evict random peers from the catalog until ``signed`` fits, and return the evicted peers.
 
-        Peers in `keep`, and peers for which `has_badge` is true, are never evicted.
+        Peers in `keep`, and peers that share a group key with this node according to `has_badge`, are never
+        evicted.
         """
         others = [p for p in self._entries if p not in keep and p != signed.entry.peer]
         removed: list[PeerId] = []
@@ -192,7 +196,7 @@ class PeerTable:
         return removed
 
     def depart(self, peer: PeerId, tombstone: Tombstone) -> bool:
-        """Store a tombstone. Return True if this removed the peer's entry."""
+        """Record that a peer has announced that it is leaving. Return True if this removed its entry."""
         if len(self._tombstones) >= self._config.max_peers:
             del self._tombstones[next(iter(self._tombstones))]
         self._tombstones[peer] = tombstone
@@ -203,7 +207,7 @@ class PeerTable:
         return True
 
     def purge(self, now_ms: int) -> list[PeerId]:
-        """Remove expired entries and tombstones, and return the peers whose entries were removed.
+        """Remove expired entries and records of departures. Return the peers whose entries were removed.
 
         Data accepted while this node's clock was far ahead is removed too, because it would block
         newer entries.

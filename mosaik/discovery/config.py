@@ -1,4 +1,7 @@
-"""Configuration of discovery."""
+"""The settings of discovery, the gossip by which nodes find each other.
+
+Each node announces a signed description of itself, its *entry*, and keeps those of its peers in a *catalog*.
+"""
 
 import msgspec
 

@@ -1,8 +1,8 @@
-"""The dialler that keeps a node connected to enough neighbours.
+"""The background task that keeps a node connected to enough *neighbours*, the peers that it gossips with.
 
-Peers from the catalog are dialled until the node has `min_neighbours` links. Three kinds of target
-are dialled regardless of that number, because they reconnect a network whose parts have purged each
-other:
+Peers from the *catalog*, the table of all known peers, are dialled until the node has `min_neighbours` links.
+Three kinds of target are dialled regardless of that number, because they reconnect a network whose parts have
+dropped each other from their catalogs:
 
 * Bootstrap addresses.
 * Members of this node's groups that are missing from the catalog (see `AddressBook`), and also the
@@ -56,11 +56,12 @@ _MAX_FAILURES: Final = 1024
 
 
 class BootstrapStatus(NamedTuple):
-    """A node's progress in reaching its bootstrap addresses.
+    """A node's progress in reaching its bootstrap addresses, at which it first looks for other nodes.
 
     Attributes:
         addresses: The bootstrap addresses, except those known to be the node's own.
-        is_reached: A bootstrap address has answered, and a current neighbour's catalog has arrived.
+        is_reached: A bootstrap address has answered, and a connected peer has sent its catalog (its list of
+            all known peers).
         is_dialling: The first dial of an address is in progress, or its catalog is still arriving.
         peers: The current neighbours that answered at a bootstrap address.
         is_searching: Answers to mDNS may still arrive, or a node that has answered is being dialled.
@@ -82,7 +83,7 @@ class _Target(NamedTuple):
     """A peer or address to dial.
 
     A target with ``is_required`` is dialled even if the node has enough neighbours. With ``unknown_only``,
-    only a peer missing from the catalog is accepted.
+    the dial succeeds only if a peer answers that this node does not know yet.
     """
 
     key: _Key
@@ -93,13 +94,14 @@ class _Target(NamedTuple):
 
 
 class NeighbourDialer:
-    """The background task that dials neighbours.
+    """The background task that dials peers, so that the node has enough neighbours to gossip with.
 
     Args:
         connect: Takes an address, an expected peer and peers to avoid. Dials, makes the peer a
             neighbour and returns its id.
         absent_peers: Returns the group members missing from the catalog, with their last addresses.
-            If its argument is true, it returns only those that a bond has verified.
+            If its argument is true, it returns only those that have proved over a connection that they hold
+            the group key.
         own_addresses: Returns this node's addresses, which are never dialled.
     """
 
@@ -137,7 +139,11 @@ class NeighbourDialer:
         self._quiet = RateLimitedLog(log)
 
     async def run(self) -> None:
-        """Dial targets as they become due, until cancelled. Unverified peers control a scan's cost."""
+        """Dial peers and addresses as they become due, until cancelled.
+
+        `run_scans` paces the search for due dials, because unverified peers can make that search expensive by
+        announcing many nodes.
+        """
         await run_scans(self._start_due_dials, self._wakeup, self._dialling.values())
 
     def status(self, neighbours: Mapping[PeerId, GossipPeer]) -> BootstrapStatus:
@@ -159,7 +165,10 @@ class NeighbourDialer:
         self._wakeup.set()
 
     def on_unreachable(self, peer: PeerId) -> None:
-        """Check whether another node has taken over the peer's bootstrap address, if it has one."""
+        """After a failed dial of `peer`, schedule a dial of each bootstrap address at which it last answered.
+
+        Another node may have taken over that address.
+        """
         for address, last in self._bootstrap_peers.items():
             if last == peer and address not in self._suspect:
                 self._suspect.add(address)
@@ -305,10 +314,11 @@ class _LastWarning(NamedTuple):
 
 
 class DialLog:
-    """A log that warns about the first failure of each address and cause, then at growing intervals.
+    """Logs failed dials. It warns at the first failure of each address and cause, then at growing intervals.
 
-    The failures in between are logged at DEBUG. The `bootstrap` addresses are exempt from the limit
-    on announced addresses.
+    The failures in between are logged at DEBUG. Addresses that peers have announced also share a limit of one
+    warning per second, because a peer can announce any number. The `bootstrap` addresses are exempt from that
+    limit.
     """
 
     def __init__(self, bootstrap: Collection[str], clock: Callable[[], float]) -> None:

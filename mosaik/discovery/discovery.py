@@ -1,4 +1,8 @@
-"""The discovery service of a node: it publishes the node's entry and tracks those of its peers."""
+"""A node's discovery service, which gossips a signed description (*entry*) of each node to all others.
+
+The *catalog* holds the entries of all known peers. A node's *neighbours* are the few peers with which it
+gossips directly.
+"""
 
 import asyncio
 import random
@@ -83,7 +87,9 @@ def _wall_clock_ms() -> int:
 
 
 class DiscoveryService(Discovery):
-    """`Discovery`, with the methods that groups and streams use. `mosaik.Network` creates and starts it.
+    """The implementation of `Discovery`, with further methods that groups and streams use.
+
+    `mosaik.Network` creates and starts it.
 
     Args:
         secret: The node's secret key.
@@ -93,7 +99,7 @@ class DiscoveryService(Discovery):
         address_book: The file that stores the last known addresses of group members, or None.
         config: Timing and limits.
         name: The node's name; see `PeerEntry`.
-        badges: The group keys whose users' entries are handled first.
+        badges: Recognizes the peers that share a group key with this node. Their entries are handled first.
         mdns: The search on the local network, not yet started, or None.
         listen_problem: Returns why peers probably cannot reach the transport, or "".
         now_ms: Returns the wall clock, in milliseconds since 1970.
@@ -173,9 +179,10 @@ class DiscoveryService(Discovery):
 
     @property
     def rejoins(self) -> int:
-        """How often this node has reconnected after losing all neighbours. `watch` reports each time.
+        """How often this node has reconnected after it had lost all its gossip connections.
 
-        It never learns of the peers and entries that came and went meanwhile.
+        The callbacks of `watch` are called after each reconnection. The node never learns of the peers and
+        entries that came and went while it was disconnected.
         """
         return self._gossip.rejoins
 
@@ -396,7 +403,7 @@ class DiscoveryService(Discovery):
         return link
 
     def _is_away(self, address: str, expect: PeerId | None) -> bool:
-        """Return True if the peer that a dial is meant for has said goodbye, and has not returned."""
+        """Return True if the peer that is dialled has announced its shutdown, and has not returned."""
         return (expect or self._answered.get(address)) in self._departed
 
     def _is_expected(
@@ -452,7 +459,7 @@ class DiscoveryService(Discovery):
         ]
 
     async def close(self) -> None:
-        """Send a signed departure to the neighbours and stop. Closing twice has no effect."""
+        """Tell the connected peers that this node is leaving, and stop. Closing twice has no effect."""
         if self._closed:
             return
         self._closed = True
@@ -471,8 +478,8 @@ class DiscoveryService(Discovery):
     async def _run_maintenance(self) -> None:
         """Periodically renew this node's entry, purge expired entries and close idle links.
 
-        The entry is renewed immediately after a clock step, because peers may have rejected the
-        entry that was dated by the old clock.
+        The entry is renewed immediately after the wall clock jumps, because peers may have rejected the entry
+        that was dated by the old clock.
         """
         interval = self._config.announce_interval
         announce_at = clock_offset = 0.0
@@ -534,11 +541,11 @@ class DiscoveryService(Discovery):
         self._dialer.wake()
 
     def own_entry_superseded(self, version: PeerVersion) -> None:
-        """Schedule a version bump, because peers hold a newer entry of this node than its current one.
+        """Schedule a higher version of this node's entry, because peers hold one that seems newer.
 
-        Usually that entry predates a restart during which the clock went back. It can also come
-        from another node with the same key. The two nodes would then outbid each other forever, so
-        the bumps back off.
+        Usually that entry predates a restart during which the clock went back. It can also come from another
+        node with the same key. The two nodes would then raise their versions in turn forever, so each further
+        increase waits longer.
         """
         first = self._superseded_by is None
         self._superseded_by = max(version, self._superseded_by or version)

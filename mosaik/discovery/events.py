@@ -1,4 +1,4 @@
-"""Peer events, and the asynchronous iterator that delivers them."""
+"""The events that report changes in the *catalog*, a node's table of known peers, and their iterator."""
 
 import asyncio
 from collections import deque
@@ -22,7 +22,7 @@ class PeerDiscovered(msgspec.Struct, frozen=True):
 
 
 class PeerUpdated(msgspec.Struct, frozen=True):
-    """A known peer changed or renewed its entry."""
+    """A known peer changed or renewed its entry, the description of itself that it gossips."""
 
     entry: PeerEntry
 
@@ -37,7 +37,7 @@ PeerEvent = PeerDiscovered | PeerUpdated | PeerDeparted
 
 
 class EventReaders:
-    """The open iterators of one node."""
+    """The open `Events` iterators of one node, each of which receives every peer event."""
 
     def __init__(self) -> None:
         #: Weak, because leaving an `async for` with `break` does not close the iterator.

@@ -1,4 +1,6 @@
-"""The gossip protocol, which spreads peer entries and departures.
+"""The gossip protocol, which spreads each node's signed description (*entry*) and its notice of departure.
+
+A node gossips directly with a few peers, its *neighbours*. Its *catalog* holds all the entries that it knows.
 
 Theory of operation
 -------------------
@@ -12,13 +14,13 @@ Verifying a signature takes 0.1 ms. Incoming updates are queued and processed in
 millisecond, one of each neighbour in turn, so that a catalog of thousands of entries does not delay
 heartbeats. A neighbour that exceeds its rate limit, in entries or bytes, is disconnected, and its
 queued updates are discarded. Senders therefore pace the updates that they forward; see
-`rate_limit`. Every new link has a new rate limit, so the queues also have a limit in total. They
-outlast their link, because a departure or a referral is the last thing that a link carries.
-Nothing in this module blocks on a peer.
+`rate_limit`. Every new link has a new rate limit, so the queues also have a limit in total. A queue is kept
+after its link has closed, because the last message on a link is a departure, or a list of other peers to
+dial. Nothing in this module blocks on a peer.
 
-Anyone can gossip, so all of it shares a twentieth of the event loop's time. Entries with a badge (see
-`mosaik.transport.badges`) do not wait for that budget. They go to the front of every queue, and
-displace other peers from a full catalog.
+Anyone can gossip, so all of it shares a twentieth of the event loop's time. Entries with a *badge*, which is
+evidence of a group key that this node has too (see `mosaik.transport.badges`), do not wait for that budget.
+They go to the front of every queue, and displace other peers from a full catalog.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ class GossipHandler(Protocol):
     def peer_departed(self, peer: PeerId, *, said_goodbye: bool = False) -> None: ...
 
     def own_entry_superseded(self, version: PeerVersion) -> None:
-        """Handle an entry or departure of this node that supersedes its current entry."""
+        """Handle gossip about this node itself whose `version` would override the node's current entry."""
         ...
 
     def neighbours_changed(self) -> None: ...
@@ -147,8 +149,8 @@ class Gossip:
         """Return True if a new link should replace the existing link with the same peer.
 
         After a simultaneous dial both sides must keep the same link, whatever the order of arrival.
-        They keep the link dialled by the lower id or, if one side dialled both, the link with the
-        lower binding.
+        They keep the link dialled by the lower id or, if one side dialled both, the link with the lower
+        `Link.binding`, a value that is the same on both sides.
         """
         if existing.age() > _SIMULTANEOUS_DIAL_WINDOW:
             return True  # the peer redialled, so it has lost its end of the old link
@@ -350,7 +352,10 @@ class Gossip:
         return source is None or source.peer == entry.peer or self._badges.are_in(entry)
 
     def _send_newer_version(self, neighbour: GossipPeer, entry: PeerEntry) -> None:
-        """Tell a neighbour that its own entry is superseded, so that it bumps its version."""
+        """Send a neighbour the newer entry or departure that this node holds about that same neighbour.
+
+        The neighbour then raises the version of its own entry, so that the entry is accepted again.
+        """
         tombstone = self._table.tombstone(entry.peer)
         current = self._table.get(entry.peer)
         if tombstone is not None and entry.version <= tombstone.version:
@@ -364,8 +369,8 @@ class Gossip:
     ) -> UpsertResult:
         """Store a verified entry, and forward it if it is new.
 
-        If the table is full, other peers are evicted for a neighbour's own entry, for one with a badge,
-        and for one that did not arrive by gossip.
+        If the table is full, other peers are evicted for a neighbour's own entry, for the entry of a peer
+        that shares a group key with this node, and for one that did not arrive by gossip.
         """
         result = self._table.upsert(signed, self._now_ms())
         if result is UpsertResult.FULL and self._may_evict(signed.entry, source):

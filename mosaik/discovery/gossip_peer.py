@@ -1,4 +1,7 @@
-"""The state of one gossip link: its rate limits, queues and catalog synchronization."""
+"""The state of one connection on which two nodes gossip: its rate limits and its queues.
+
+An *entry* is a node's signed description of itself, and a *catalog* is all the entries that a node knows.
+"""
 
 import asyncio
 from collections import deque
@@ -28,9 +31,10 @@ _FLUSH_INTERVAL: Final = 0.05
 class GossipPeer:
     """A neighbour: a peer with which this node has a gossip link.
 
-    Times are the event loop's. ``has_synced`` is set once the peer's full catalog has arrived.
-    ``work_size`` is the bytes of memory that the received items take until they are processed.
-    The first ``urgent_work`` of them have a badge. ``has_badge`` is set once the peer has shown one.
+    Times are those of the event loop's clock. ``has_synced`` is set once the peer's full catalog has arrived.
+    ``work_size`` is the bytes of memory that the received items take until they are processed. ``has_badge``
+    is set once the peer has shown a *badge*, which is evidence that it shares a group key with this node. The
+    first ``urgent_work`` of the received items are entries with a badge, and are processed first.
     """
 
     def __init__(self, link: Link, config: DiscoveryConfig, budget: Budget) -> None:
@@ -91,7 +95,10 @@ class GossipPeer:
         (self._urgent if urgent else self._pending).put(peer, update)
 
     def flush(self) -> None:
-        """Send as much as the window, the rate limit and the budget allow, and schedule the rest."""
+        """Send as much of the queued gossip as the limits allow, and set a timer to send the rest.
+
+        The limits are the link's unsent bytes, its rate limit, and the processor time allowed for gossip.
+        """
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -126,15 +133,18 @@ class GossipPeer:
             self.link.send(frame)
 
     def send_catalog(self, raws: Iterator[bytes]) -> None:
-        """Send a whole catalog, in place of an unfinished one. Only updates wait for the rate limit."""
+        """Start to send the encoded entries of all known peers, replacing such a transfer that is unfinished.
+
+        Unlike single updates, these entries do not wait for the rate limit.
+        """
         self._catalog = raws
         self.flush()
 
     def send_pull(self, raws: Sequence[bytes]) -> None:
-        """Request the peer's catalog.
+        """Ask the peer to send the entries of all the nodes that it knows.
 
-        The peer charges its reply to this node's rate limit. `raws`, this node's catalog, estimates
-        its size.
+        The peer counts its reply against the rate limit that it applies to this node, so this node must count
+        it too. `raws`, the encoded entries that this node knows, serve as an estimate of the reply's size.
         """
         self._send_limit.spend(len(raws), sum(map(len, raws)), self._loop.time())
         self.link.send(codec.encode(Pull()))

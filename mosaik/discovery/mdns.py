@@ -71,7 +71,10 @@ def require_mdns(*, is_tcp: bool) -> None:
 
 
 class Mdns:
-    """A search for the nodes of one network, on the interface of the ``listen`` address or on all."""
+    """Announces this node and finds the other nodes of its network by multicast DNS.
+
+    It uses the interface of the ``listen`` address, or all interfaces if that address names none.
+    """
 
     def __init__(self, network: Digest, listen: str = "0.0.0.0:0") -> None:
         #: The addresses of each announced peer. The thread replaces the mapping and never changes it.
@@ -97,10 +100,11 @@ class Mdns:
         me: PeerId | None = None,
         addresses: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        """Announce ``me``, if given, and call ``on_change`` on this event loop when `hints` changes.
+        """Start the thread that searches for peers, and that announces the node ``me`` if it is given.
 
-        The thread calls ``addresses`` to get the node's addresses.
-        Call `stop` or `close` afterwards, also if this raises `NetworkError`.
+        ``on_change`` is called on this event loop when `hints`, the peers found so far, changes. The thread
+        calls ``addresses`` to get the node's addresses. Call `stop` or `close` afterwards, also if this
+        raises `NetworkError`.
         """
         if has_gevent():  # The thread would be a greenlet, inside the caller's event loop.
             raise NetworkError(
@@ -270,7 +274,10 @@ def _local_addresses() -> dict[IPv4Interface, int | None]:
 
 
 def _interfaces(host: str) -> list[str]:
-    """Return the interface to which a listen address confines multicast, if it does."""
+    """Return a list with the one IPv4 address on which mDNS must run if the node listens on ``host``.
+
+    The list is empty if ``host`` does not limit mDNS to one interface, as with ``0.0.0.0`` or a host name.
+    """
     with suppress(ValueError):  # A host name.
         address = ip_address("127.0.0.1" if host == "localhost" else host)
         if address.is_loopback:

@@ -24,10 +24,10 @@ SENDER_SHARE: Final = 0.75
 
 
 class TokenBucket:
-    """A limit on the entries and bytes sent in one direction of a link.
+    """A limit on the number and the bytes of the peer entries that are sent in one direction of a link.
 
-    It allows a burst of two full catalogs, and at least two more in each announce interval. ``share``
-    is the fraction of that to allow.
+    It allows a burst of twice the most that a node's table of peers can hold, and at least that much again in
+    each `announce_interval`. ``share`` is the fraction of these amounts to allow.
     """
 
     def __init__(self, config: DiscoveryConfig, now: float, share: float = 1.0) -> None:
@@ -64,7 +64,10 @@ class TokenBucket:
 
 
 class UpdateQueue:
-    """A FIFO queue that holds the newest update about each peer, up to the size of one catalog."""
+    """A FIFO queue of gossip to send, which holds only the newest update about each peer.
+
+    Above `max_peers` updates or `max_bytes` bytes, the oldest updates are dropped.
+    """
 
     def __init__(self, config: DiscoveryConfig) -> None:
         self._config = config
@@ -90,5 +93,5 @@ class UpdateQueue:
 
 
 def update_size(update: Update) -> int:
-    """Return the bytes that an update is charged."""
+    """Return the size of an update in bytes, as the rate limit and the queues count it."""
     return len(update.raw if isinstance(update, DepartureMessage) else update)

@@ -1,4 +1,7 @@
-"""The messages of the discovery protocol."""
+"""The messages of the gossip protocol by which nodes discover each other.
+
+An *entry* is a node's signed description of itself, and a *catalog* is all the entries that a node knows.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ _Millis = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Encoded signed entries: part of a catalog, or updates."""
+    """A message with encoded, signed entries. They are part of a full catalog, or updates to it."""
 
     raws: Annotated[tuple[_Raw, ...], Meta(max_length=_MAX_ENTRIES)]
 
@@ -48,7 +51,7 @@ class Pull(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class DepartureMessage(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """An encoded `SignedDeparture`."""
+    """A message with an encoded `SignedDeparture`, in which a peer announces that it is leaving."""
 
     raw: Annotated[bytes, Meta(max_length=256)]
 

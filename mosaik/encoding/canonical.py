@@ -52,14 +52,20 @@ def may_hold_set(of: Any) -> bool:
 
 
 def may_lack_fields(of: Any) -> bool:
-    """Return True if msgspec may leave out a field that has `init=False`, because only the class has it."""
+    """Return True if a type contains a dataclass field with `init=False`, which msgspec may fail to encode.
+
+    The default of such a field may exist only as an attribute of the class, and not of the instance.
+    """
     classes = (part.cls for part in walk(type_info(of)) if isinstance(part, inspect.DataclassType))
     declared = (each for cls in classes for each in fields(get_origin(cls) or cls))
     return any(not each.init for each in declared)
 
 
 def with_all_fields(value: Any) -> Any:
-    """Return a copy of a dataclass instance that takes no field from its class, or any other value."""
+    """Return a copy of a dataclass instance on which every field is set. Return any other value unchanged.
+
+    msgspec may not encode a field whose value is only an attribute of the class.
+    """
     if not is_dataclass(value):
         return value
     result = copy.copy(value)
@@ -71,7 +77,8 @@ def with_all_fields(value: Any) -> Any:
 def encode_canonical(value: Any, encode: _Encode, adapt: _Adapt = None) -> bytes:
     """Encode a value with its sets and dicts sorted. `encode` may write them in any order.
 
-    `adapt` returns what to encode for a part that is no plain scalar.
+    If `adapt` is given, it is called with each nested value that is not a plain scalar, and returns what to
+    encode in its place.
     """
     return encode(_sorted_copy(value, encode, adapt))
 
@@ -88,7 +95,7 @@ def _sorted_copy(value: Any, encode: _Encode, adapt: _Adapt) -> Any:
 
 @lru_cache(maxsize=1024)
 def _sorter_of(cls: Any) -> Callable[[Any, _Encode, _Adapt], Any] | None:
-    """Return what does `_sorted_copy` for the instances of a class, or None if they have no parts."""
+    """Return the function that sorts the sets and dicts within instances of `cls`, or None for a scalar."""
     if issubclass(cls, set | frozenset):
         return _sorted_set
     if issubclass(cls, DICTS):

@@ -31,7 +31,11 @@ def drain(items: list[T]) -> Iterator[T]:
 
 
 def encode_items(items: Iterable[Any], of: Any = Any) -> Iterator[bytes]:
-    """Yield the items in chunks. Records with models or `Since` need their type ``of``."""
+    """Encode the items, and yield them in chunks of bounded size.
+
+    Pass the items' type as ``of`` if they contain Pydantic models or fields marked with `Since`, because
+    those need a conversion.
+    """
     append, remaining = Codec[Any](of).appender(), iter(items)
     while True:
         chunk, length = bytearray(_ARRAY.size), 0
@@ -49,7 +53,7 @@ def encode_items(items: Iterable[Any], of: Any = Any) -> Iterator[bytes]:
 def decode_items(
     chunks: Iterator[bytes], of: Any, count: int, *, strict: bool = False
 ) -> Iterator[list[Any]]:
-    """Yield ``count`` items, one list per chunk, and take only those chunks from the iterator."""
+    """Decode ``count`` items and yield them, one list per chunk. Later chunks stay in the iterator."""
     codec: Codec[list[Any]] = Codec(list[of], limit=sys.maxsize, strict=strict)
     while count > 0:
         if (chunk := next(chunks, None)) is None:

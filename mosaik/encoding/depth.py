@@ -16,7 +16,10 @@ _QUICK_COUNT_BYTES: Final = 4096
 
 
 def _sizes() -> list[int]:
-    """Return the size of a token by its first byte, or 0 if the first byte does not determine it."""
+    """Return a table of the size in bytes of a MessagePack value, indexed by the value's first byte.
+
+    The size is 0 if the first byte does not determine it, as for a map, an array or a long string.
+    """
     sizes = [1] * 256
     for first in range(0x80, 0xA0):  # maps and arrays
         sizes[first] = 0
@@ -64,7 +67,10 @@ def is_too_deep(encoded: bytes) -> bool:
 
 
 def _scan(encoded: bytes, tokens: int) -> bool | None:
-    """Scan at most `tokens` tokens. Return whether the value is too deep, or None if that is still open."""
+    """Return whether a value is nested too deeply, or None if its first `tokens` tokens do not decide that.
+
+    A token is a scalar, or the header of a map or an array.
+    """
     outer: list[int] = []
     at, left, end = 0, 1, len(encoded)
     for _ in range(tokens):

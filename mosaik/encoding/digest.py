@@ -1,4 +1,4 @@
-"""`Digest`, the 32-byte identifier. Its public home is `mosaik.primitives.ids`."""
+"""`Digest`, the 32-byte identifier. Users import it from `mosaik.primitives.ids`."""
 
 import os
 from collections.abc import Callable
@@ -82,5 +82,5 @@ def short(identifier: bytes) -> str:
 
 
 def describe_group(group: bytes, name: str = "") -> str:
-    """Return the words for a group in a message: its short id, and its name if it has one."""
+    """Return how a message refers to a group: by its shortened id, and by its name if it has one."""
     return f"group {short(group)} ({name})" if name else f"group {short(group)}"

@@ -1,7 +1,8 @@
-"""The names by which a schema describes scalars, containers and constants.
+"""The labels, such as "int" or "array", by which a stored schema describes scalars, containers and constants.
 
-They enter group ids and are stored in logs, so they must never change for an unchanged encoding. They say
-which bytes are accepted, and not which Python class holds a value: a list and a tuple are both an array.
+They are hashed into group ids and are stored in logs, so they must never change for an unchanged encoding.
+They say which bytes are accepted, and not which Python class holds a value: a list and a tuple are both an
+array.
 """
 
 import enum

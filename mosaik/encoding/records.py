@@ -50,16 +50,17 @@ DICTS: Final[tuple[Any, ...]] = (dict, *FROZEN_DICTS)
 
 @dataclass(frozen=True, slots=True)
 class Since:
-    """Marks a field, an argument or a member of a union with the machine version that added it.
+    """Marks a field, an argument or a member of a union with the state machine version that added it.
 
-    A plain `StateMachine` and the items of a stream need it for every addition. A `Machine` does not. The
-    default of an argument with this mark, or of a field within one, cannot change until the mark is dropped.
+    A class that implements `StateMachine` directly needs this mark for every addition, and so do the items of
+    a stream. A `Machine` does not. The default of an argument with this mark, or of a field within such an
+    argument, cannot change until the mark is dropped.
 
-    A field is written as `note: Annotated[str, Since(2)] = ""` and must have a default. It is left
-    out of the encoding while it equals that default, so code that predates it can decode the value.
-    A member of a union is written as `Reserve | Annotated[Release, Since(2)]`, and one of a `Literal` as
-    `Literal["email"] | Annotated[Literal["sms"], Since(2)]`. An enum lists its new members in the class
-    attribute `__since__ = {"SMS": 2}`.
+    A field is written as `note: Annotated[str, Since(2)] = ""` and must have a default. It is left out of the
+    encoding while it equals that default, so code that predates it can decode the value. A member of a union
+    is written as `Reserve | Annotated[Release, Since(2)]`, and one of a `Literal` as `Literal["email"] |
+    Annotated[Literal["sms"], Since(2)]`. An enum lists its new members in the class attribute `__since__ =
+    {"SMS": 2}`.
 
     Args:
         version: The first version of the machine that has the field or member, at least 1.
@@ -80,8 +81,8 @@ class Retired:
     """Marks an attribute of a `Machine`, a field or an argument for removal.
 
     It is written as `pager: Annotated[str, Retired()] = ""` and must have a default. The stored values are
-    deleted once every member has the mark. From then on it has its default, a call that passes or stores
-    another value is refused, and the declaration may be removed.
+    deleted once every member of the group runs code with the mark. From then on the marked item has its
+    default, a call that passes or stores another value is refused, and the declaration may be removed.
 
     Args:
         version: Ties the removal to a version of the machine, at least 2. `migrate(version)` is then the
@@ -104,9 +105,10 @@ class Retired:
 class StoredAs:
     """Marks a renamed attribute of a `Machine`, field or argument with the name that it had at first.
 
-    It is written as `phone: Annotated[str, StoredAs("fax")]`, and stays in the code. Rows, calls, results
-    and events keep that name, so old and new code work together. A renamed class sets `__tag__` instead, and
-    an enum lists its renamed members in the class attribute `__stored_as__ = {"NEW": "OLD"}`.
+    It is written as `phone: Annotated[str, StoredAs("fax")]`, and the mark must stay in the code. The stored
+    state, and encoded calls, results and events, keep the old name, so old and new code work together. A
+    renamed class sets `__tag__` instead, and an enum lists its renamed members in the class attribute
+    `__stored_as__ = {"NEW": "OLD"}`.
 
     Args:
         name: The name in the log.
@@ -153,7 +155,7 @@ class RecordField(NamedTuple):
         return self.default is not NODEFAULT or self.factory is not NODEFAULT
 
     def fixed_default(self) -> Any:
-        """Return the default. Raise `TypeError` unless there is one that is the same on every node."""
+        """Return the default. Raise `TypeError` if the field has none, or it could differ between nodes."""
         if not self.has_default:
             raise TypeError(f"the field `{self.name}` has no default; give it one")
         if self.factory is NODEFAULT:
@@ -172,7 +174,7 @@ class RecordField(NamedTuple):
 
 
 def is_default(value: Any, default: Any) -> bool:
-    """Return True if a field may be left out because its value is the default."""
+    """Return True if a field's value equals its default, so that the encoding may leave the field out."""
     if value is default:
         return True
     # False equals 0, but is another value. An int that is passed for a float arrives as a float.
@@ -183,32 +185,44 @@ def is_default(value: Any, default: Any) -> bool:
 
 
 def since_of(annotation: Any) -> int:
-    """Return the version in the outermost `Annotated` of an annotation, or 1 if there is none."""
+    """Return the version in an annotation's `Since` mark, or 1 if it has no such mark.
+
+    Only the outermost `Annotated` is examined.
+    """
     marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
     return max((mark.version for mark in marks if isinstance(mark, Since)), default=1)
 
 
 def retired_of(annotation: Any) -> int:
-    """Return the version of the `Retired` in the outermost `Annotated` of an annotation, or `NEVER`."""
+    """Return the version in an annotation's `Retired` mark, or `NEVER` if it has no such mark.
+
+    Only the outermost `Annotated` is examined. A mark without a version gives `UNVERSIONED`.
+    """
     marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
     versions = (mark.version or UNVERSIONED for mark in marks if isinstance(mark, Retired))
     return min(versions, default=NEVER)
 
 
 def stored_name_of(annotation: Any, name: str) -> str:
-    """Return the name of the `StoredAs` in the outermost `Annotated` of an annotation, or else `name`."""
+    """Return the name under which the field `name` is stored, which differs if the field was renamed.
+
+    The result is the name in the `StoredAs` mark of the annotation's outermost `Annotated`, or else `name`.
+    """
     marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
     return next((mark.name for mark in marks if isinstance(mark, StoredAs)), name)
 
 
 def stored_member_name(member: Enum) -> str:
-    """Return the name that the log has for a member of an enum."""
+    """Return the name under which an enum's member is stored: its original name, if it was renamed."""
     renamed: dict[str, str] = getattr(type(member), "__stored_as__", {})
     return renamed_member(member.name, renamed) if renamed else member.name
 
 
 def renamed_member(name: str, renamed: Mapping[str, str]) -> str:
-    """Translate the name of an enum's member. A combination of flags has a name such as "A|B"."""
+    """Return the name that `renamed` gives to an enum's member, or the same name if it gives none.
+
+    A combination of flags has a name such as "A|B", and each of its flags is looked up separately.
+    """
     return name and "|".join(renamed.get(each, each) for each in name.split("|"))
 
 
@@ -218,7 +232,7 @@ def is_model(cls: Any) -> bool:
 
 
 def uses_enum_values(cls: Any) -> bool:
-    """Return True for a model that holds the values of enums in place of their members."""
+    """Return True for a Pydantic model that holds the values of enums in place of their members."""
     return is_model(cls) and bool(cls.model_config.get("use_enum_values"))
 
 
@@ -229,7 +243,10 @@ def is_attrs_class(cls: Any) -> bool:
 
 @lru_cache(maxsize=1024)
 def caches_hash(cls: Any) -> bool:
-    """Return True for an attrs class with `cache_hash=True`, whose instances need `CACHED_HASH`."""
+    """Return True for an attrs class with `cache_hash=True`.
+
+    An instance of such a class needs the attribute named `CACHED_HASH`, in which attrs keeps the hash.
+    """
     code = getattr(cls.__hash__, "__code__", None)
     return code is not None and CACHED_HASH in code.co_names
 
@@ -355,7 +372,8 @@ def private_fields_of(cls: Any) -> tuple[RecordField, ...]:
 def model_builder(cls: Any) -> Callable[[dict[str, Any], set[str], dict[str, Any] | None], Any]:
     """Return a function that creates a Pydantic model as `pickle` does. No validator runs.
 
-    It takes all the fields, the names of those that are set, and the extra fields or None.
+    The function takes the values of all fields, the names of the fields that were set explicitly, and the
+    model's extra (undeclared) fields or None.
     """
     new = cls.__new__
     # Pydantic's own method only fills four slots, and filling them here takes half the time.
@@ -388,7 +406,7 @@ def model_builder(cls: Any) -> Callable[[dict[str, Any], set[str], dict[str, Any
 def object_builder(cls: Any) -> Callable[[dict[str, Any]], Any]:
     """Return a function that creates a dataclass or attrs instance from all its fields.
 
-    Only the post-init hook runs.
+    The function does not call `__init__`. It runs only the post-init hook, such as `__post_init__`.
     """
     new, put = object.__new__, object.__setattr__
     has_cached_hash, hook = caches_hash(cls), post_init_of(cls)
@@ -417,7 +435,10 @@ def values_getter(names: Sequence[str]) -> Callable[[Any], Sequence[Any]]:
 
 
 def construct_record(cls: Any, values: dict[str, Any]) -> Any:
-    """Call a record's constructor with values by field name. A field that it sets itself is left out."""
+    """Create an instance of `cls` by calling its constructor with `values`, which are keyed by field name.
+
+    The value of a field with `init=False` is left out, because the constructor does not accept it.
+    """
     if is_model(cls):
         if cls.__pydantic_root_model__:
             return cls(**values)

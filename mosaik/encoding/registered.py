@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 
 class Converter(NamedTuple):
-    """The two directions between the values of one class and bytes."""
+    """The application's functions that encode the values of one class as bytes, and decode them."""
 
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]

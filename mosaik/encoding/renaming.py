@@ -1,4 +1,4 @@
-"""Exchange the names of renamed fields in encoded values.
+"""Translate the keys in encoded values between a renamed field's name in the code and its old, stored name.
 
 Theory of operation
 -------------------
@@ -38,14 +38,17 @@ _SETS: Final = (inspect.SetType, inspect.FrozenSetType)
 
 
 def stored_key(part: Record, field: inspect.Field) -> str:
-    """Return the name of a field in encoded values and in their schema."""
+    """Return the key of a field in encoded values and in their schema: its old name, if it was renamed."""
     return stored_keys(class_of(part)).get(field.encode_name, field.encode_name)
 
 
 class Renamer:
-    """The conversions of one type's bytes. They leave a value of another type for the decoder to refuse.
+    """The functions that replace the names of renamed fields in the encoded values of one type.
 
-    `to_canonical` is `to_stored` for a canonical encoding, whose order depends on the names.
+    `to_stored` replaces the names in the code with the stored names, and `to_code` does the reverse.
+    `to_canonical` is like `to_stored`, but sorts sets and dicts again, because their canonical order depends
+    on the names. The functions do not validate a value. They leave a value of the wrong type for the decoder
+    to refuse.
     """
 
     def __init__(self, root: inspect.Type, relevant: set[int]) -> None:
@@ -65,7 +68,12 @@ def _has_renamed_keys(part: inspect.Type) -> bool:
 
 
 class _Builder:
-    """Builds one conversion. `direction` gets a class's `stored_keys`, and `order` the items of a set."""
+    """Builds one of the functions of a `Renamer`, which replace field names in encoded values.
+
+    `relevant` has the ids of the types that contain a renamed field. `direction` turns a class's
+    `stored_keys` into the mapping from the names to replace to their replacements. `order` arranges the
+    encoded items of a set or dict.
+    """
 
     def __init__(
         self,
@@ -87,7 +95,11 @@ class _Builder:
         return lambda it: of_map(it) if memoryview(it)[0] in MAP_HEADERS else of_array(it)
 
     def _one_of(self, members: list[Any]) -> Convert:
-        """Return the conversion for the maps, or the arrays, of a union. Several of them have tags."""
+        """Return the renaming function for some members of a union, which are all maps or all arrays.
+
+        If there are several members, the function tells them apart by the tag that names an encoded value's
+        class.
+        """
         by_tag = {
             getattr(it, "tag", None): self._member(it) for it in members if id(it) in self._relevant
         }
@@ -181,7 +193,7 @@ def _require_no_collision(cls: Any, extra: Iterable[str]) -> None:
 
 
 def encode_untyped(value: Any, write: Callable[[Any], bytes]) -> bytes:
-    """Encode a value of undeclared type like `encode_canonical`, but with its fields' stored names."""
+    """Encode a value of undeclared type like `encode_canonical`, with the old names of renamed fields."""
 
     def as_stored(part: Any) -> Any:
         cls = part.__class__

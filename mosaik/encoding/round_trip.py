@@ -6,7 +6,8 @@ each command with its decoded copy. If they differ, `describe_loss` decides whet
 matters. It does not if msgspec converted a value to the declared type (a list passed for a tuple),
 or if equal content compares unequal (NaN, classes without `__eq__`).
 
-Equality is no proof if it ignores a field that `__post_init__` may set; see `hides_changes`.
+Two equal values may still differ, if their equality ignores a field that `__post_init__` may set.
+`hides_changes` finds such classes.
 """
 
 import reprlib
@@ -35,7 +36,11 @@ _Part = tuple[str, Any, Any, inspect.Type]
 
 
 def hides_changes(part: inspect.Type) -> bool:
-    """Return True for a class with a post-init hook, and with a field that its equality ignores."""
+    """Return True if decoding could change an instance of this class without `==` noticing the change.
+
+    That is the case if the class has a post-init hook, such as `__post_init__`, which runs again on decoding,
+    and also a field that its equality ignores.
+    """
     if not isinstance(part, _RECORDS) or post_init_of(cls := class_of(part)) is None:
         return False
     compared = [each.compare for each in getattr(cls, "__dataclass_fields__", {}).values()]
@@ -52,9 +57,11 @@ def describe_loss(
     trust_equality: bool,
     in_enum_values: bool = False,
 ) -> str:
-    """Describe the first part of a value that the round trip changed. Return "" if there is none.
+    """Describe the first part of a value that encoding and decoding changed. Return "" if there is none.
 
-    ``in_enum_values`` is True within a model with ``use_enum_values``.
+    ``received`` is the decoded copy of ``sent``, and ``path`` is their place in the outermost value. With
+    ``trust_equality``, the parts of two equal values are not examined. ``in_enum_values`` is True within a
+    Pydantic model that sets ``use_enum_values``.
     """
     # A class may define an equality that ignores what its subclass adds.
     is_equal = equal(sent, received) and (

@@ -1,4 +1,7 @@
-"""The names that `StoredAs` and `__stored_as__` give to the parts of a class, and their checks."""
+"""Find and check *stored names*: the old names under which renamed fields and enum members stay in the log.
+
+A field declares its stored name with `StoredAs`, and an enum with `__stored_as__`.
+"""
 
 from collections.abc import Mapping
 from enum import Enum, EnumType
@@ -21,7 +24,7 @@ _PROBE: Final = "mosaik_probeName"
 def stored_names(cls: Any) -> Mapping[str, str]:
     """Return the stored name of each renamed field or enum member, by its name in the code.
 
-    It is empty for most classes. Invalid marks raise `TypeError`.
+    It is empty for most classes. An invalid `StoredAs` or `__stored_as__` raises `TypeError`.
     """
     if isinstance(cls, EnumType):
         return _of_members(cls)
@@ -71,15 +74,16 @@ def require_distinct(owner: str, stored: Mapping[str, str]) -> None:
 
 
 def inverted(stored: Mapping[str, str]) -> dict[str, str]:
-    """Return the names in the code by their stored names.
+    """Return the reverse of `stored`: a mapping from each stored name to the name in the code.
 
-    Other code may store something else under the new name of a field. That gets a name which no class has.
+    Another version of the code may have stored a different field under a renamed field's new name. That key
+    is mapped to a name that no class has, so that it is not mistaken for the renamed field.
     """
     return {name: f"{name} (as stored)" for name in stored} | {it: n for n, it in stored.items()}
 
 
 def describe_collision(cls: Any, name: str) -> str:
-    """Describe an attribute or an extra field that has one of the two names of a renamed field."""
+    """Return the error message for an undeclared attribute that has a renamed field's old or new name."""
     field, stored = next(pair for pair in stored_names(cls).items() if name in pair)
     remedy = f"use {field}" if name == stored else "give the field another name in the code"
     return (
@@ -90,9 +94,10 @@ def describe_collision(cls: Any, name: str) -> str:
 
 @lru_cache(maxsize=1024)
 def stored_keys(cls: Any) -> Mapping[str, str]:
-    """Return the stored names of a record's renamed fields, as the keys of a call or an event.
+    """Return the stored key of each renamed field of a class, by the key that msgspec would write for it.
 
-    The result differs from `stored_names` for a msgspec struct that changes the spelling of its keys.
+    These are the keys in an encoded call or event. The result differs from `stored_names` for a msgspec
+    struct that changes the spelling of its keys, for example to camel case.
     """
     renamed = stored_names(cls) if is_record(cls) else dict[str, str]()
     if not renamed or not issubclass(cls, msgspec.Struct):
@@ -116,7 +121,7 @@ def _key_of(name: str, **options: Any) -> str:
 
 
 def check_stored_names(of: Any) -> None:
-    """Raise `TypeError` for a mark within a type that is invalid, or would have no effect."""
+    """Raise `TypeError` for a `StoredAs` or `__stored_as__` in a type that is invalid or has no effect."""
     for path, part in annotations_within(of):
         cls, marks = get_origin(part) or part, _marks_of(part)
         if len(marks) > 1 or StoredAs in marks:

@@ -1,6 +1,7 @@
-"""The classes whose values are a text, and that msgspec does not know: paths, IP addresses, URLs and secrets.
+"""Encode as text the *text classes*, which msgspec does not know: paths, IP addresses, URLs and secrets.
 
-Arguments, events, rows and results all hold that text. Pydantic's classes are recognized without an import.
+The same text is used in arguments, events, stored state and results. Pydantic's classes are recognized
+without an import.
 """
 
 import ipaddress
@@ -44,18 +45,21 @@ def is_secret(cls: Any) -> bool:
 
 
 def is_text_class(cls: Any) -> bool:
-    """Return True if a class is encoded as text. A class with a registered converter is not."""
+    """Return True if a class is encoded as text. A class that was passed to `register_type` is not."""
     return cls not in CONVERTERS and has_text(cls)
 
 
 @lru_cache(maxsize=1024)
 def has_text(cls: Any) -> bool:
-    """Return True if `to_text` takes the values of a class."""
+    """Return True for a class of paths, IP addresses, URLs or secrets, whose values `to_text` accepts."""
     return cls in _STANDARD or is_secret(cls) or _derives_from(cls, _URLS)
 
 
 def text_classes_of(declared: Any) -> tuple[Any, ...]:
-    """Return the text classes that an annotation stands for, such as both kinds of `IPvAnyAddress`."""
+    """Return the concrete text classes that a value with this annotation may have, if there are any.
+
+    For example, `IPvAnyAddress` gives `IPv4Address` and `IPv6Address`.
+    """
     if not isinstance(declared, type) or declared in CONVERTERS:
         return ()
     if declared in (Path, PurePath):
@@ -76,7 +80,10 @@ def to_text(value: Any) -> str:
 
 
 def from_text(cls: Any, text: str) -> Any:
-    """Return the value of a text. Raise `ValueError`, without the text, which may hold a password."""
+    """Parse a text as an instance of `cls`, or raise `ValueError`.
+
+    The error does not quote the text, because the text may hold a password.
+    """
     try:
         return cls(b64decode(text, validate=True) if cls.__name__ == "SecretBytes" else text)
     except NotImplementedError:

@@ -3,9 +3,9 @@
 Theory of operation
 -------------------
 msgspec does not know a URL or a path, loses the zone of a `datetime`, and refuses a union of two types that
-it writes as text, such as ``UUID | str``. In a wire type, a single `str` takes the place of all such
-members. Unlike a custom type of msgspec, it can share a union with numbers, lists and records, and it is
-valid JSON.
+it writes as text, such as ``UUID | str``. In the type that msgspec decodes, a single `str` takes the place of
+all such members. Unlike a custom type of msgspec, it can share a union with numbers, lists and records, and
+it is valid JSON.
 
 If there are several members, the text starts with the name of one, as in ``@UUID:`` or ``@str:``. A secret
 always starts with ``@secret:``. A text without such a label comes from a person or from an event, and is
@@ -45,7 +45,7 @@ ClockWriter = Callable[[datetime | time], str]
 
 
 def is_textual(member: Any) -> bool:
-    """Return True for a member of a union that a `TextForm` can take over."""
+    """Return True for a type that a `TextForm` can encode as text, such as an enum, a date or a path."""
     cls = class_in(member)
     if cls is Literal:
         return all(type(each) is str for each in get_args(bare_type(member)))
@@ -54,12 +54,18 @@ def is_textual(member: Any) -> bool:
 
 
 def labelled_text(value: Any) -> str:
-    """Return the text of a value of a text class, where no type is declared."""
+    """Return a path, an IP address, a URL or a secret as text. A secret gets the prefix ``@secret:``.
+
+    This form is for a value whose type is not declared.
+    """
     return (SECRET_LABEL if is_secret(value.__class__) else "") + to_text(value)
 
 
 class _Member(NamedTuple):
-    """`cls` is the class of the values, and `of` the annotation with its constraints."""
+    """One of the types that a `TextForm` encodes as text.
+
+    `cls` is the class of the values, and `of` is the annotation with its constraints.
+    """
 
     cls: Any
     of: Any
@@ -85,7 +91,7 @@ class _Member(NamedTuple):
         return get_args(bare_type(self.of)) if class_in(self.of) is Literal else ()
 
     def describe(self, *, with_values: bool = True) -> str:
-        """Return its name in a schema, with all that limits the texts that it accepts."""
+        """Return this type's description in a schema: its prefix, allowed values and constraints."""
         limits: list[Any] = []
         if with_values:
             limits += [it.value for it in self.cls] if issubclass(self.cls, Enum) else self.literals
@@ -120,7 +126,10 @@ def _members_of(annotation: Any) -> Iterator[_Member]:
 
 
 class TextForm:
-    """The conversion between the values of some textual `members` and their texts."""
+    """Converts the values of the types in `members`, such as a URL or a `datetime`, to text and back.
+
+    If there are several types, each text starts with a prefix that names its type, such as ``@UUID:``.
+    """
 
     def __init__(self, members: Iterable[Any]) -> None:
         found = [each for member in members for each in _members_of(member)]
@@ -133,7 +142,7 @@ class TextForm:
         self.classes: Final = frozenset(self._by_class)
 
     def describe(self) -> str:
-        """Return the label of the texts in a schema. It must never change."""
+        """Return the description of these types in a stored schema. Its format must never change."""
         return f"text({' '.join(sorted(each.describe() for each in self._members))})"
 
     def outline(self) -> str:
@@ -142,15 +151,18 @@ class TextForm:
         return f"text({' '.join(members)})"
 
     def literal_texts(self) -> list[str]:
-        """Return the texts of the members that are literals, with their labels."""
+        """Return the encoded text of each `Literal` value, with the prefix that names its type."""
         return [each.label + value for each in self._members for value in each.literals]
 
     def enum_labels(self) -> dict[Any, str]:
-        """Return the start of the texts of each member that is an enum."""
+        """Return, for each enum among the types, the prefix of its encoded texts, such as ``@Color:``."""
         return {each.cls: each.label for each in self._members if issubclass(each.cls, Enum)}
 
     def write(self, value: Any, clock: ClockWriter = write_clock) -> Any:
-        """Return what msgspec should encode for an instance of one of `classes`, or for its text."""
+        """Return the text to encode for `value`, which is an instance of one of `classes` or a text of one.
+
+        A `datetime` or `time` that is the only type is returned unchanged if msgspec encodes it without loss.
+        """
         if self._is_clock and value.__class__ is not str:
             return clock(value) if is_changed_by_msgspec(value) else value
         if (member := self._by_class.get(value.__class__)) is None:
@@ -162,7 +174,11 @@ class TextForm:
         return clock(value) if self._is_clock else labelled_text(value)
 
     def read(self, text: str, *, is_input: bool = False) -> Any:
-        """Return the value of a text, or raise `ValueError`. ``is_input`` is that of `read_clock`."""
+        """Parse a text as one of the types, or raise `ValueError`.
+
+        ``is_input`` says that a person wrote the text, so that times are checked more strictly; see
+        `read_clock`.
+        """
         members = self._members
         if self.is_union and (named := [it for it in members if text.startswith(it.label)]):
             members, text = named, text.removeprefix(named[0].label)
@@ -183,9 +199,9 @@ class TextForm:
 
 
 class DatetimeForm(TextForm):
-    """The form of a `datetime` whose wire type is `Any`, so that msgspec checks nothing.
+    """A `TextForm` for a `datetime` that msgspec decodes as `Any`, so that this class must check the type.
 
-    `others` are the classes of the remaining members of its union.
+    If the `datetime` is in a union, `others` are the classes of the union's other members.
     """
 
     def __init__(self, members: Iterable[Any], others: Collection[type]) -> None:
@@ -193,7 +209,10 @@ class DatetimeForm(TextForm):
         self._others: Final = others
 
     def read_any(self, decoded: Any, *, is_input: bool) -> Any:
-        """Return the value of whatever msgspec has decoded, or raise `ValueError`."""
+        """Convert a decoded text or timestamp to a `datetime`, or raise `ValueError`.
+
+        A value of one of the union's other classes is returned unchanged.
+        """
         cls: Any = decoded.__class__
         if cls is str:
             return self.read(decoded, is_input=is_input)

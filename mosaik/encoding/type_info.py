@@ -1,6 +1,8 @@
-"""Queries about the structure of a type, based on `msgspec.inspect`.
+"""Functions that inspect a type through `msgspec.inspect`, which describes it as a tree of nested *parts*.
 
-Those that take an annotation raise `TypeError` if msgspec does not support it.
+A *record* is a class with fields. A *stand-in* is a generated struct that msgspec decodes in place of a class
+that it does not support; see `mosaik.encoding.wire_type`. The functions that take an annotation raise
+`TypeError` if msgspec does not support it.
 """
 
 from __future__ import annotations
@@ -43,7 +45,10 @@ _UNHASHABLE: Final = (
 
 
 def cached_by_type(analyse: Callable[[Any], T]) -> Callable[[Any], T]:
-    """Cache the analysis of a type. It takes milliseconds, and many groups have the same types."""
+    """Decorate a function that analyses a type, so that its result is cached for each type.
+
+    An analysis takes milliseconds, and many groups have the same types.
+    """
 
     @lru_cache(maxsize=128)
     def cached(of: Any, _spelling: str, _registered: frozenset[type]) -> T:
@@ -63,14 +68,22 @@ def cached_by_type(analyse: Callable[[Any], T]) -> Callable[[Any], T]:
 
 @cached_by_type
 def translated(of: Any) -> tuple[Any, inspect.Type]:
-    """Return the wire type of a type, and the `type_info` that has the same stand-ins."""
+    """Return the type that msgspec decodes in place of `of`, and msgspec's description of that type.
+
+    In the returned type, a generated struct replaces each class that msgspec does not support. Both results
+    refer to the same generated structs.
+    """
     wire = wire_type(of)
     msgspec.msgpack.Decoder(wire)  # Its errors say more than those of `inspect`.
     return wire, inspect.type_info(wire)
 
 
 def type_info(of: Any) -> inspect.Type:
-    """Describe how a type is encoded. A class that has a stand-in appears as a struct; see `class_of`."""
+    """Return msgspec's description of how a type is encoded.
+
+    A class that msgspec does not support appears as the struct that was generated to replace it. `class_of`
+    returns the original class.
+    """
     return translated(of)[1]
 
 
@@ -87,7 +100,7 @@ def walk(root: inspect.Type) -> Iterator[inspect.Type]:
 
 
 def parts_leading_to(root: inspect.Type, wanted: Callable[[inspect.Type], bool]) -> set[int]:
-    """Return the `id` of each part of a type that is wanted, or contains a part that is."""
+    """Return the `id` of each type within `root` that satisfies `wanted`, or contains a type that does."""
     parts = list(walk(root))
     found = latest = {id(part) for part in parts if wanted(part)}
     if not found:
@@ -100,7 +113,7 @@ def parts_leading_to(root: inspect.Type, wanted: Callable[[inspect.Type], bool])
 
 
 def members_of(part: inspect.Type) -> Iterator[inspect.Type]:
-    """Yield the members of a union, or any other type itself, without metadata."""
+    """Yield the members of a union, without their metadata. For any other type, yield only that type."""
     if isinstance(part, inspect.Metadata | inspect.UnionType):
         for member in children_of(part):
             yield from members_of(member)
@@ -117,13 +130,16 @@ def _mark_of(part: inspect.Type, key: str) -> Any:
 
 
 def text_form_of(part: inspect.Type) -> TextForm | None:
-    """Return the `TextForm` of a part, or of a member of it."""
+    """Return the `TextForm` that converts this type, or a member of this union, to and from text, or None."""
     form: TextForm | None = _mark_of(part, TEXT_FORM)
     return form
 
 
 def collection_classes_of(part: inspect.Type) -> dict[type[Any], Any]:
-    """Return the classes, such as `deque`, that a `list` and a `dict` become in a part."""
+    """Return the declared classes, such as `deque`, to which a decoded list or dict must be converted.
+
+    The keys of the result are `list` and `dict`. A key is missing if this type needs no such conversion.
+    """
     found: dict[type[Any], Any] = {
         list: _mark_of(part, LIST_CLASS),
         dict: _mark_of(part, DICT_CLASS),
@@ -132,7 +148,7 @@ def collection_classes_of(part: inspect.Type) -> dict[type[Any], Any]:
 
 
 def is_json_value(part: inspect.Type) -> bool:
-    """Return True for the `Any` that takes the place of Pydantic's `JsonValue`."""
+    """Return True for a type that was declared as Pydantic's `JsonValue`, which msgspec decodes as `Any`."""
     return bool(_mark_of(part, JSON_VALUE))
 
 
@@ -142,17 +158,20 @@ def is_any(part: inspect.Type) -> bool:
 
 
 def has_stand_in(part: inspect.Type) -> bool:
-    """Return True if a part is the struct that stands in for a declared class."""
+    """Return True if this type is a struct that was generated to be decoded in place of a declared class."""
     return isinstance(part, inspect.StructType) and original_of(part.cls) is not part.cls
 
 
 def is_positional(part: Record) -> bool:
-    """Return True if a record is encoded as an array."""
+    """Return True if a class is encoded as an array of its fields' values, and not as a map by field name."""
     return isinstance(part, inspect.NamedTupleType) or getattr(part, "array_like", False)
 
 
 def added_fields(part: Record) -> dict[str, tuple[int, Any]]:
-    """Return the version and the default of each field that is marked with `Since`, by name."""
+    """Return the fields of a class that a later state machine version added, as marked with `Since`.
+
+    The result maps each field's name to that version and the field's default.
+    """
     cls = class_of(part)
     fields = fields_of(cls)
     if is_positional(part) and (versions := [it.since for it in fields]) != sorted(versions):
@@ -171,7 +190,7 @@ def has_bounded_depth(of: Any) -> bool:
 
 
 def bounded_structs(of: Any) -> frozenset[type]:
-    """Return the structs in a union for which `has_bounded_depth` holds."""
+    """Return the struct classes in a union whose values have a bounded depth; see `has_bounded_depth`."""
     structs = (each for each in members_of(type_info(of)) if isinstance(each, inspect.StructType))
     return frozenset(class_of(each) for each in structs if _is_bounded(each, ()))
 
@@ -209,12 +228,12 @@ def find_unhashable(of: Any) -> str:
 
 
 def class_of(part: Record) -> Any:
-    """Return the declared class of a record type, without its type arguments."""
+    """Return the class that the application declared for a type with fields, without its type arguments."""
     return original_of(get_origin(part.cls) or part.cls)
 
 
 def value_class(part: Record) -> Any:
-    """Return the class of a record type's values, which is `dict` for a typed dict."""
+    """Return the class that the values of a type with fields have at run time: `dict` for a typed dict."""
     return dict if issubclass(class_of(part), dict) else class_of(part)
 
 

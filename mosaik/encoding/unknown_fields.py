@@ -3,9 +3,9 @@
 Theory of operation
 -------------------
 msgspec drops an unknown field of a dataclass, of a typed dict, and of a struct that does not forbid them. The
-*skeleton* of a type has a struct that does forbid them in place of each record, and skips all other values.
-If msgspec decodes a value as the skeleton, the value has no unknown field. That is the usual case, and runs
-no Python code. Otherwise a search in Python decides, and names the field.
+*skeleton* of a type has a struct that does forbid them in place of each class with fields, and skips all
+other values. If msgspec decodes a value as the skeleton, the value has no unknown field. That is the usual
+case, and runs no Python code. Otherwise a search in Python decides, and names the field.
 """
 
 import reprlib
@@ -52,10 +52,11 @@ class UnknownField(ValueError):
 
 
 class UnknownFields:
-    """The search for unknown fields in the values of one type.
+    """The search for unknown fields in the encoded values of one type.
 
-    Fields with a `Since` after ``version`` count as unknown. `are_possible` is False if the decoder itself
-    refuses every unknown field. `renamer` is the type's `Renamer`, if the type has one.
+    A field that a state machine version after ``version`` added, as marked with `Since`, counts as unknown.
+    `are_possible` is False if the decoder itself refuses every unknown field, so that no search is needed.
+    `renamer` translates the stored names of renamed fields, if the type has any.
     """
 
     def __init__(
@@ -85,7 +86,10 @@ class UnknownFields:
         return self._fields[id(part)]
 
     def check(self, value: object, encoded: Any) -> None:
-        """Check an encoded value for unknown fields, like `search`, but much faster after the first call."""
+        """Raise `UnknownField` if `encoded` has an unknown field. `value` is its decoded form.
+
+        After the first call, this method is much faster than `search`.
+        """
         if type(value) in self._closed:
             return
         if self._to_code is not None:
@@ -118,9 +122,10 @@ class UnknownFields:
             return self.search
 
     def _skeleton(self, part: inspect.Type, made: dict[int, Any], *, is_key: bool = False) -> Any:
-        """Return the skeleton of a part of a type.
+        """Return the *skeleton* of a type: a type of the same structure that refuses every unknown field.
 
-        `made` holds the skeletons of the records so far, by id.
+        The skeleton skips the values that cannot have an unknown field. `made` holds the skeletons of the
+        classes that were visited so far, by id.
         """
         if id(part) not in self._relevant and not is_key:  # A key needs a hash, which `Raw` lacks.
             return Raw

@@ -1,4 +1,4 @@
-"""The Auth service. A group stores no users or roles: a credential states its own rights."""
+"""etcd's Auth service. A group stores no users or roles, because a credential states its own rights."""
 
 from mosaik._util.secret_file import CREDENTIAL_PREFIX
 from mosaik.etcd.call import Call
@@ -9,7 +9,10 @@ from mosaik.etcd.store import Store
 
 
 async def serve_authenticate(store: Store, call: Call, request: Message) -> Fields:
-    """Serve Authenticate. It needs no quorum, because a token is checked whenever it is used."""
+    """Answer etcd's Authenticate call: check the user and password, and return a token for later calls.
+
+    This needs no quorum, because a token is checked again whenever it is used.
+    """
     if not (call.client.needs_password or CREDENTIAL_PREFIX in request.password):
         # Clients that still have a password of an etcd continue without it after this error.
         raise StatusError(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
@@ -19,11 +22,11 @@ async def serve_authenticate(store: Store, call: Call, request: Message) -> Fiel
 
 
 async def serve_auth_status(store: Store, call: Call, request: Message) -> Fields:
-    """Serve AuthStatus."""
+    """Answer etcd's AuthStatus call. Authentication counts as enabled if the port uses TLS."""
     return {"header": store.header(), "enabled": call.client.is_remote}
 
 
 async def serve_list(store: Store, call: Call, request: Message) -> Fields:
-    """Serve UserList and RoleList, which are empty."""
+    """Answer etcd's UserList and RoleList calls with an empty list."""
     store.require_operator(call)
     return {"header": store.header()}

@@ -1,12 +1,12 @@
-"""`Call`, one remote procedure call in either protocol, and the limits that all calls share.
+"""`Call`, one request of an etcd client over gRPC or JSON, and the limits that all calls share.
 
 Theory of operation
 -------------------
 A connection feeds the bytes of the requests to a call, and a task runs the method's handler. The handler's
 `Call.send` waits while the client does not read, so a call holds at most one reply, or a few small ones.
 
-What a call holds is charged to one `CallBudget`: a fixed amount, unread requests, the reply and its
-watches. When the budget is exceeded, the call that holds the most is ended. A client that sends without
+The memory of a call is charged to one `CallBudget`: a fixed amount, unread requests, the reply and its
+watches. When the budget is exceeded, the call that uses the most is ended. A client that sends without
 reading therefore harms only itself.
 """
 
@@ -43,7 +43,7 @@ _STEP_BYTES: Final = 4 << 10
 
 
 class CallBudget:
-    """The memory and the event loop's time that the calls of one front share."""
+    """Limits the memory and the event loop time that all calls on a node's etcd port use together."""
 
     def __init__(self) -> None:
         self.calls: Final[set[Call]] = set()
@@ -52,7 +52,10 @@ class CallBudget:
         self._slice_ends = 0.0
 
     async def pause(self) -> None:
-        """Call between two steps of long work. All such work together gets one slice per turn."""
+        """Yield to the event loop if long-running calls have used up their shared time slice of 2 ms.
+
+        Call this between two steps of long work, so that the work does not stall other tasks.
+        """
         if perf_counter() > self._slice_ends:
             async with self._turns:
                 if perf_counter() > self._slice_ends:
@@ -77,13 +80,13 @@ class Call(ABC):
     """A client's call of a method of etcd's protocol.
 
     Attributes:
-        token: What the client has sent as its token, if anything.
-        login: What the token has proved.
+        token: The authentication token that the client has sent, if any.
+        login: The credential for which the token was issued, once the token has been verified.
         caller: The rights of the token, or else of the certificate. None on a port that needs neither.
         requires_leader: The client has asked that the call fail while there is no leader.
         is_input_complete: The client will send no more requests.
         has_written: The call has submitted a command.
-        guard: Runs before each reply, and raises an error if the client may no longer have it.
+        guard: Runs before each reply, and raises an error if the client has lost its access meanwhile.
     """
 
     token = b""
@@ -121,14 +124,17 @@ class Call(ABC):
 
     @abstractmethod
     def encode_piece(self, fields: Fields) -> bytes:
-        """Encode some fields of a small reply, for `send_joined` of any call of this class and method."""
+        """Encode some fields of a small reply, to be combined with its other fields by `send_joined`.
+
+        Any call of the same class and method can reuse the bytes, so many watchers need only one encoding.
+        """
 
     @abstractmethod
     async def _write_joined(self, replies: list[tuple[bytes, bytes]]) -> None: ...
 
     @abstractmethod
     def _finish(self, status: StatusError | None) -> None:
-        """Tell the client that the call has ended; with None, that it has succeeded."""
+        """Tell the client that the call has ended, with the error ``status`` or, if it is None, success."""
 
     def start(self, serve: Serve) -> None:
         """Run ``serve`` for this call in a task."""
@@ -162,7 +168,10 @@ class Call(ABC):
             self._finish(status)
 
     def hold(self, size: int) -> None:
-        """Charge bytes to the budget until the call ends. A negative size returns them."""
+        """Count ``size`` more bytes of this call's memory against the limit that all calls share.
+
+        The bytes count until the call ends. A negative size releases bytes earlier.
+        """
         if not self._has_ended:
             self.held += size
             self.budget.held += size
@@ -197,7 +206,7 @@ class Call(ABC):
             self._waiter.set_result(None)
 
     async def wait(self) -> None:
-        """Wait for input or for `wake`."""
+        """Wait until the client sends more bytes or `wake` is called."""
         if not self._is_woken:
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
@@ -237,7 +246,10 @@ class Call(ABC):
         self.hold(-charged)
 
     async def send_joined(self, replies: list[tuple[bytes, bytes]], size: int) -> None:
-        """Send small replies of a stream, of ``size`` bytes in all. Each consists of two pieces."""
+        """Send several small replies on a stream. ``size`` is their total size in bytes.
+
+        Each reply is given as two results of `encode_piece`, which are joined into one message.
+        """
         self.guard(self)
         self.hold(size)
         if self._has_ended:

@@ -1,7 +1,8 @@
-"""MemberList, Status and the health probe.
+"""Answers etcd's MemberList and Status calls, and the health probe.
 
-A member publishes the URLs of its front in its peer entry, as tickets of one class. No validator has that
-class, so they grant nothing.
+A member publishes the URLs of its etcd port in its peer entry, the signed description that nodes exchange.
+The URLs travel as tickets, which normally prove that a node may join. No validator accepts their class of
+ticket, so they grant nothing.
 """
 
 from typing import Final
@@ -19,7 +20,10 @@ CLIENT_URLS: Final = Digest("mosaik etcd client URLs")
 
 
 async def serve_member_list(store: Store, call: Call, request: Message) -> Fields:
-    """Serve MemberList. A member that this node has not heard of since its start has no name or URL."""
+    """Answer etcd's MemberList call with the group's members and their URLs.
+
+    A member that this node has not heard of since its start has no name or URL.
+    """
     await store.query(call, GetRevision(), is_strong=request.linearizable)
     running, members = store.running, list[Fields]()
     view = running.state.last_view
@@ -38,7 +42,7 @@ async def serve_member_list(store: Store, call: Call, request: Message) -> Field
 
 
 async def serve_status(store: Store, call: Call, request: Message) -> Fields:
-    """Serve Status."""
+    """Answer etcd's Status call with this member's leader, log indexes, store size and alarms."""
     await store.query(call, GetRevision(), is_strong=False)
     usage, state, header = await store.read_local(GetUsage()), store.running.state, store.header()
     leader = state.leader.value

@@ -18,13 +18,19 @@ Fields = dict[str, Any]
 
 
 class Steps(NamedTuple):
-    """The value of a repeated field, as lists of elements that are produced on demand."""
+    """The value of a large repeated protobuf field, split into lists that are encoded one at a time.
+
+    The lists are produced on demand, so the event loop can run between two of them.
+    """
 
     lists: Iterable[list[Any]]
 
 
 class Nested(NamedTuple):
-    """The value of a field whose messages contain `Steps` or `Nested`. A singular field has one."""
+    """Marks a field whose messages must be encoded in steps, because they contain `Steps` or `Nested`.
+
+    For a field that is not repeated, ``messages`` has one element.
+    """
 
     messages: list[Fields]
 
@@ -52,7 +58,7 @@ def _split(fields: Fields) -> tuple[Fields, dict[str, Steps | Nested]]:
 
 
 def encode_protobuf(cls: Any, fields: Fields, output: Output) -> Iterator[None]:
-    """Encode a message of class ``cls``."""
+    """Append ``fields`` to ``output`` as a protobuf message of class ``cls``, yielding between steps."""
     plain, large = _split(fields)
     output.add(cls(**plain).SerializeToString())
     for name, value in large.items():

@@ -53,7 +53,10 @@ _TEXT: Final = ("Content-Type", "text/plain; charset=utf-8")
 
 
 class GatewayConnection:
-    """The server's end of a connection. ``is_own_host`` judges a Host header."""
+    """The server's end of one HTTP/1.1 connection from an etcd client.
+
+    ``is_own_host`` returns True if a request's Host header is acceptable. Other requests are refused.
+    """
 
     def __init__(
         self,
@@ -94,9 +97,10 @@ class GatewayConnection:
             self._timer.cancel()
 
     async def _finish_response(self) -> None:
-        """Answer a client that has closed its side, and may still be reading.
+        """Finish the current response after the client has closed its sending side of the connection.
 
-        It may as well have gone, so it must not keep a watch or its place in the queue of a lock.
+        The client may still be reading, but it may also have gone. So a call that can last indefinitely, such
+        as a watch or a wait for a lock, is not waited for.
         """
         call = self._call
         if call is None or call.method.is_open_ended or not call.is_input_complete:

@@ -12,7 +12,7 @@ from mosaik.etcd.status import Code, StatusError
 
 
 async def serve_check(call: Call, is_serving: asyncio.Event, patience: float) -> None:
-    """Serve Check. Like any call, it waits ``patience`` seconds for the group to start."""
+    """Answer gRPC's health Check, after waiting up to ``patience`` seconds for the group to start."""
     if (await call.receive()).service:
         raise StatusError(Code.NOT_FOUND, "unknown service")
     with suppress(TimeoutError):
@@ -22,7 +22,10 @@ async def serve_check(call: Call, is_serving: asyncio.Event, patience: float) ->
 
 
 async def serve_watch(call: Call, is_serving: asyncio.Event) -> None:
-    """Serve Watch. When the group stops, the front ends this call like all others."""
+    """Answer gRPC's health Watch: send the current status, and SERVING once the group has started.
+
+    The call then stays open. When the group stops, `Front` ends this call like all others.
+    """
     if (await call.receive()).service:
         await call.send({"status": "SERVICE_UNKNOWN"})
     else:

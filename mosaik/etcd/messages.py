@@ -30,9 +30,10 @@ pb: Final[Any] = SimpleNamespace(**_load_classes())
 
 
 class Method(NamedTuple):
-    """A remote procedure. ``routes`` are its paths in the JSON gateway, after ``/v3/``.
+    """One method of etcd's API, with its gRPC path and the classes of its request and response.
 
-    A call that ``is_open_ended`` may wait for ever, although the client has sent everything.
+    ``routes`` are its paths in the JSON gateway, after ``/v3/``. If ``is_open_ended`` is true, a call may
+    wait for ever although the client has sent everything, as a watch does.
     """
 
     path: str

@@ -1,11 +1,11 @@
-"""Logging in with a credential as the password, and the tokens that stand for a login.
+"""Lets an etcd client log in with a mosaik credential as its password, and verifies the tokens it gets.
 
 Theory of operation
 -------------------
-A token is a credential's claims, and an HMAC of the group id with the credential's secret. A member derives
-that secret from the claims and the group key, as it does for a native client. So no member stores a token,
-and each accepts it, also after a restart. A token does not reveal the secret, so it is no password, and
-opens neither a native link nor another group.
+A token consists of a credential's claims (its name and rights), and an HMAC of the group id with the
+credential's secret. A member derives that secret from the claims and the group key, as it does for mosaik's
+own clients. So no member stores a token, and each accepts it, also after a restart. A token does not reveal
+the secret, so it is no password, and works neither in mosaik's own protocol nor for another group.
 
 A token lasts as long as its credential, because several client libraries log in only once.
 """
@@ -28,7 +28,10 @@ _MAX_VERIFIED: Final = 1024
 
 
 class Passwords:
-    """The logins of one run of a group. A login is a `Pass` whose proof is its token."""
+    """Checks the passwords and tokens of etcd clients for one running group.
+
+    A successful check returns a login: a `Pass` that has the caller's rights, and the token as its ``proof``.
+    """
 
     def __init__(self, running: RunningGroup) -> None:
         self._running = running
@@ -36,7 +39,11 @@ class Passwords:
         self._verified: dict[bytes, Pass] = {}
 
     def log_in(self, name: str, password: str) -> Pass:
-        """Return the login for a credential's name and text. Only the log says why it fails."""
+        """Check an etcd user and password, which are a credential's name and secret, and return the login.
+
+        If they are refused, raise `StatusError` with etcd's general message. Only the member's own log gives
+        the reason.
+        """
         config = self._running.config
         if config.auth or config.keys.accepted[0].is_public:
             text = (
@@ -69,7 +76,10 @@ class Passwords:
         return login
 
     def login_of(self, token: bytes) -> Pass:
-        """Return the login that a token proves, or raise `StatusError`. It may have a `refusal`."""
+        """Verify a token and return the login that it was issued for, or raise `StatusError`.
+
+        The credential may have expired or been revoked since. Use `refusal` to check that.
+        """
         login = self._verify(token)
         if login is None:
             report_denial(self._running, "foreign", "an etcd token is not from this group's key")
@@ -77,7 +87,7 @@ class Passwords:
         return login
 
     def refusal(self, login: Pass) -> PermissionDenied | None:
-        """Return why the group does not accept a login now, or None."""
+        """Return the error for a login that is not acceptable now, as after a revocation, or else None."""
         try:
             login.check(self._running, None)
         except PermissionDenied as denial:
@@ -104,7 +114,11 @@ class Passwords:
         return login
 
     def _derive(self, public: bytes) -> Pass | None:
-        """Return the login that a token with this public part would have to prove."""
+        """Compute the login, with its valid token, for the claims in ``public``, a token's first part.
+
+        The caller compares that token with the one that the client sent. Return None if the claims are
+        malformed, or if the group accepts no password with them.
+        """
         config = self._running.config
         try:
             encoded = urlsafe_b64decode(public)

@@ -39,7 +39,11 @@ _DENIALS: Final = ("permission denied", "user name is empty", "authentication fa
 
 
 class Login(NamedTuple):
-    """The authority, the client's certificate and its key as PEM, and a user of the source."""
+    """The credentials with which to connect to the etcd that is being imported.
+
+    ``authority``, ``certificate`` and ``key`` are the CA's certificate, the client's certificate and its
+    private key, as PEM. ``user`` and ``password`` are those of an etcd user.
+    """
 
     authority: bytes | None = None
     certificate: bytes | None = None
@@ -82,9 +86,10 @@ def _item_of(kv: Message) -> Item:
 
 
 class Source:
-    """An etcd as it was on entering: its `revision`, `key_count` and `lease_ids`.
+    """A connection to the etcd that is being imported. Use it in ``async with``.
 
-    Every read of keys is linearizable, and raises `Rejected` if the revision is another.
+    Entering the block records etcd's `revision`, `key_count` and `lease_ids`. Every later read of keys is
+    linearizable, and raises `Rejected` if etcd's revision has changed since then.
     """
 
     def __init__(self, url: str, login: Login) -> None:
@@ -180,7 +185,10 @@ class Source:
         )
 
     async def require_unchanged(self) -> None:
-        """Raise `Rejected` if a key has changed, or a lease was granted, which takes no revision."""
+        """Raise `Rejected` if the source etcd has changed a key or granted a lease since it was opened.
+
+        Leases are listed separately, because granting one does not change etcd's revision.
+        """
         await self._range(b"\0", count_only=True)
         if granted := set(await self._list_leases()).difference(self.lease_ids):
             raise _changed(f"it has granted lease {min(granted):x}")

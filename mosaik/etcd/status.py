@@ -35,7 +35,7 @@ class Code(IntEnum):
 
 
 class StatusError(Exception):
-    """The failure of a call."""
+    """The error with which a call fails: a gRPC status code and a message for the etcd client."""
 
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(code, text)
@@ -64,17 +64,17 @@ def no_leader() -> StatusError:
 
 
 def stopped() -> StatusError:
-    """Return the error for a call whose connection, front or group has ended."""
+    """Return the error for a call that ends because its connection, the etcd port or the group has closed."""
     return StatusError(Code.UNAVAILABLE, "etcdserver: server stopped")
 
 
 def from_browser() -> StatusError:
-    """Return the error for a request with an Origin header."""
+    """Return the error that refuses a request from a web page, which is recognized by its Origin header."""
     return StatusError(Code.PERMISSION_DENIED, "mosaik: requests from web pages are refused")
 
 
 def unimplemented(path: bytes) -> StatusError:
-    """Return the error for a method that the front does not serve."""
+    """Return the error for a method of etcd's API that mosaik does not implement."""
     if b".Auth/" in path or b"/auth/" in path:
         remedy = (
             "It stores no users or roles; create a name and its password with `mosaik key issue`"

@@ -45,7 +45,11 @@ def load_tls(settings: EtcdSection) -> Tls | None:
 
 
 def reload_tls(settings: EtcdSection, current: Tls) -> Tls | None:
-    """Load the files if they have changed. Raise `ConfigError` if they must not replace ``current``."""
+    """Return the newly loaded TLS files if they have changed since ``current`` was loaded, or else None.
+
+    Raise `ConfigError` if the new files are unusable, or if their certificate has expired or is not valid
+    yet.
+    """
     renewed = None if _stamp(settings) == current.stamp else load_tls(settings)
     if renewed is not None and not renewed.is_in_date:
         raise ConfigError(
@@ -65,7 +69,7 @@ def _stamp(settings: EtcdSection) -> object:
 
 
 def _periods(path: str | None) -> list[tuple[float, float]]:
-    """Return the start and the end of each certificate in a file, in seconds since 1970."""
+    """Return the start and the end of the validity of each certificate in a file, in seconds since 1970."""
     try:
         found = x509.load_pem_x509_certificates(Path(path).read_bytes()) if path else []
     except (OSError, ValueError, x509.InvalidVersion):

@@ -1,4 +1,4 @@
-"""`Import`, which applies the commands of an iterable of any length, for ``execute_each``.
+"""`Import` implements ``execute_each``: it submits many commands (*rows*), in batches (*rounds*).
 
 Theory of operation
 -------------------
@@ -85,10 +85,10 @@ _MAX_RANGES: Final = 20
 
 @dataclass
 class _Round:
-    """The commands and payloads of the rows after the first ``start``.
+    """One batch of an import: its commands with their encoded forms, and what became of each.
 
-    ``outcomes`` has an error or None for each row that may have been sent. ``error`` is why the row after
-    those could not be read or sent.
+    ``start`` is the number of commands before this batch. ``outcomes`` has an error or None for each command
+    that may have been sent. ``error`` is why the next command after those could not be read or sent.
     """
 
     start: int
@@ -105,8 +105,9 @@ class _Round:
 class ImportTarget(NamedTuple):
     """The operations that `Import` needs from a `Group` or a `Client`.
 
-    ``submit`` takes a command, its result of ``encode``, a timeout, and the rows that the command stands for.
-    ``can_pack`` tells whether that command may be a `Pack`.
+    ``submit`` takes a command, its encoding from ``encode``, a timeout, and the imported commands that it
+    stands for. ``can_pack`` tells whether that command may be a `Pack`, which bundles several commands into
+    one.
     """
 
     encode: Callable[[Any], bytes]
@@ -115,7 +116,7 @@ class ImportTarget(NamedTuple):
 
 
 class Import:
-    """The state of one call of ``execute_each``, which submits many commands (rows) in rounds."""
+    """The state of one call of ``execute_each``, which submits many commands (rows) in batches (rounds)."""
 
     def __init__(
         self,
@@ -142,7 +143,7 @@ class Import:
         self._applied = 0
 
     async def run(self, commands: Iterable[Any] | AsyncIterable[Any]) -> int:
-        """Apply all rows, and return how many took effect."""
+        """Execute all commands, and return how many took effect."""
         rows = aiter(commands) if isinstance(commands, AsyncIterable) else _as_async(iter(commands))
         clock = asyncio.get_running_loop().time
         with self._reporting():
@@ -158,7 +159,7 @@ class Import:
         return self._total()
 
     def run_blocking(self, commands: Iterable[Any], send: Callable[[], None]) -> int:
-        """Apply all rows as `run` does, from a thread other than the event loop's.
+        """Execute all commands as `run` does, from a thread other than the event loop's.
 
         The argument ``send`` must run the method `send` on the event loop, and wait for it.
         """
@@ -174,7 +175,11 @@ class Import:
 
     @contextmanager
     def _reading(self) -> Generator[None]:
-        """Fill the round within the block. Its rows are in doubt afterwards."""
+        """Wrap the code that reads the next batch of commands, and catch the iterable's end or error.
+
+        Afterwards each command of the batch has the outcome "unknown", so that the report is true even if the
+        import is interrupted while it sends them.
+        """
         try:
             yield
         except (StopIteration, StopAsyncIteration):
@@ -186,7 +191,7 @@ class Import:
         self._round.outcomes = [_unanswered()] * len(self._round.rows)
 
     def _add(self, command: Any) -> bool:
-        """Take a row, and return True if the round has room for another."""
+        """Add a command to the current batch, unless it is to be skipped. Return True if another one fits."""
         if self._to_skip:
             self._to_skip -= 1
             return True
@@ -197,7 +202,7 @@ class Import:
         return len(current.rows) < self._round_rows and current.size < _MAX_ROUND_BYTES
 
     async def send(self) -> None:
-        """Submit the commands of the current round, and store their outcomes."""
+        """Submit the commands of the current batch, and store their outcomes."""
         current = self._round
         clock = asyncio.get_running_loop().time
         started = clock()
@@ -214,7 +219,10 @@ class Import:
         return self._can_pack and is_suitable
 
     async def _send_pack(self, current: _Round) -> int | None:
-        """Return the number of rows that were applied, or None if no row is left to send."""
+        """Submit a whole batch as one `Pack` command, and return how many of its first commands were applied.
+
+        Returns None if nothing is left to send, because all were applied or an error stops the import.
+        """
         commands, payloads = zip(*current.rows, strict=True)
         pack = Pack([*payloads])
         try:
@@ -231,7 +239,7 @@ class Import:
         return None if done == len(commands) else done
 
     async def _send_rows(self, current: _Round, done: int) -> None:
-        """Submit each row after the first ``done`` as a command of its own."""
+        """Submit the commands of a batch separately, except for the first ``done``, which were applied."""
         applied: list[BaseException | None] = [None] * done
         current.outcomes = applied + [_unanswered()] * (len(current.rows) - done)
         futures: list[asyncio.Future[Any]] = []
@@ -252,7 +260,7 @@ class Import:
         self._round_rows = min(max(round(count * factor), 1), MAX_ROUND_ROWS)
 
     def _finish_round(self) -> None:
-        """Start the next round, or raise what stops the import."""
+        """Report the current batch's outcomes and start a new batch, or raise what stops the import."""
         current = self._round
         errors = current.errors()
         rejections: list[tuple[int, Rejected]] = []
@@ -355,7 +363,10 @@ def _name_range(first: int, last: int) -> str:
 
 
 async def _wait_for(futures: Sequence[asyncio.Future[Any]]) -> None:
-    """Wait for outcomes without ever cancelling them. If the caller is cancelled, wait briefly."""
+    """Wait for the futures of submitted commands, and never cancel them.
+
+    If the caller is cancelled, wait up to `_GRACE` seconds more, so that their outcomes can be reported.
+    """
     answered = asyncio.gather(*futures, return_exceptions=True)
     try:
         await asyncio.wait([answered])
@@ -371,7 +382,10 @@ def _error_of(future: asyncio.Future[Any]) -> BaseException | None:
 def _outcomes_of_pack(
     future: asyncio.Future[Any], commands: Sequence[Any]
 ) -> tuple[int | None, list[BaseException | None]]:
-    """Return how many rows were applied, or None if the import must stop, and the outcome of each row."""
+    """Return how many of the commands that were sent as one `Pack` were applied, and the outcome of each.
+
+    The number is None if an error stops the import. An outcome is an error, or None for an applied command.
+    """
     error = _error_of(future)
     if error is None or isinstance(error, _REFUSALS):
         done: int = future.result().result if error is None else 0

@@ -125,7 +125,9 @@ class Tasks:
         return await self._perform(PauseTasks(check_function(function)), bool)
 
     async def resume(self, function: str) -> bool:
-        """Let a paused function's tasks start again, whatever paused it; see `TaskFunctionReport.paused`.
+        """Let a paused function's tasks start again, whether `pause` or mosaik itself has paused them.
+
+        See `TaskFunctionReport.paused`.
 
         Args:
             function: The function's name.

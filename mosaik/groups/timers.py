@@ -8,9 +8,11 @@ from mosaik.services.server.operations import CancelTimer, ListTimers, Perform, 
 
 
 class Timers:
-    """The timers and backfills of a `Machine`. `Group.timers` and `Operator.timers` return this object.
+    """Lists, cancels and retries the timers of a `Machine`. `Group.timers` and `Operator.timers` return it.
 
-    Each method needs a quorum, runs no code of the application, and raises the errors of `Tasks`.
+    A *timer* runs a command at a later time. This class also covers *backfills*, which call a method for each
+    row of an attribute in the background. Each method needs a quorum, runs no code of the application, and
+    raises the errors of `Tasks`.
     """
 
     def __init__(self, perform: Perform) -> None:

@@ -14,7 +14,10 @@ P = TypeVar("P", Index, Cursor)
 
 
 class _Watcher(Generic[P]):
-    """Conditions on a position. A change is measured against the position at the time of the call."""
+    """Waits for changes of a position, which is this node's applied index or the end of its log.
+
+    A change is measured against the position at the time of the call.
+    """
 
     __slots__ = ("_state", "_watch")
     _watch: Watch[P]
@@ -47,7 +50,7 @@ class _Watcher(Generic[P]):
 
 
 class CommittedWatcher(_Watcher[Index]):
-    """Conditions on this node's applied index. `When.committed` returns it."""
+    """Waits for changes of the last log index that this node has applied. `When.committed` returns it."""
 
     __slots__ = ()
 
@@ -68,7 +71,7 @@ class CommittedWatcher(_Watcher[Index]):
 
 
 class LogWatcher(_Watcher[Cursor]):
-    """Conditions on the end of this node's log, committed or not. `When.log` returns it."""
+    """Waits for changes of the end of this node's log, committed or not. `When.log` returns it."""
 
     __slots__ = ()
 
@@ -152,7 +155,10 @@ class When:
         return self._state.online.until(lambda online: not online)
 
     def voter(self) -> Pending[bool]:
-        """Wait until this node is a voter in the committed configuration. An observer never becomes one."""
+        """Wait until this node has a vote, according to the committed membership.
+
+        A node that has joined as an `Observer` never gets one.
+        """
         return self._state.voter.until(bool)
 
     def quorum_lost(self) -> Pending[bool]:
@@ -164,22 +170,22 @@ class When:
         return self._state.quorum_lost.until(lambda lost: not lost)
 
     def machine_version(self, version: int) -> Pending[int]:
-        """Wait until this node has put ``version`` of the machine, or a later version, in force.
+        """Wait until this node has switched to ``version`` of the state machine, or to a later version.
 
-        Return the version that is in force.
+        Return the version that it then uses.
         """
         return self._state.machine_version.until(lambda in_force: in_force >= version)
 
     def committed(self) -> CommittedWatcher:
-        """Return conditions on the committed entries that this node has applied.
+        """Return an object with which to wait until this node has applied a log index.
 
-        They watch `Group.applied`, not the commit index. Once ``reaches(index)`` has resolved, a
-        weak query on this node reflects the entry at ``index``.
+        It watches `Group.applied`, not the commit index. Once ``reaches(index)`` has resolved, a weak query
+        on this node reflects the entry at ``index``.
         """
         return CommittedWatcher(self._state, self._state.applied)
 
     def log(self) -> LogWatcher:
-        """Return conditions on the end of this node's log, committed or not."""
+        """Return an object with which to wait for changes of this node's last log entry, committed or not."""
         return LogWatcher(self._state, self._state.log)
 
 

@@ -85,10 +85,16 @@ class Counter(StateMachine[_Increment | _Reset, _Value, int]):
         self._value = values[0]
 
     def state_digest(self) -> Hasher | None:
-        """Return a hasher, or None for a subclass that overrides `snapshot`."""
+        """Return the hasher with which members compare their snapshots.
+
+        Return None, which turns the comparison off, for a subclass that overrides `snapshot`.
+        """
         return blake3() if type(self).snapshot is Counter.snapshot else None
 
     @property
     def supports_snapshots(self) -> bool:
-        """False for a subclass that adds attributes or overrides `apply`, but not `snapshot`."""
+        """True unless a subclass may have state that the inherited `snapshot` would leave out.
+
+        That is the case if it adds attributes or overrides `apply`, but does not override `snapshot`.
+        """
         return has_complete_snapshots(self, Counter, ("_value",))

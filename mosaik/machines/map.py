@@ -307,13 +307,20 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
             raise CodecError(f"the snapshot of a Map with {count} keys holds {len(self._items)}")
 
     def state_digest(self) -> Hasher | None:
-        """Return a hasher, or None if keys or values can hold a set or `snapshot` is overridden."""
+        """Return the hasher with which members compare their snapshots, or None to turn that off.
+
+        The result is None if keys or values can hold a set, whose order differs between processes, or if a
+        subclass overrides `snapshot`.
+        """
         is_inherited = type(self).snapshot is Map[K, V].snapshot
         return blake3() if is_inherited and not may_hold_set(self._dict_codec.of) else None
 
     @property
     def supports_snapshots(self) -> bool:
-        """False for a subclass that adds attributes or overrides `apply`, but not `snapshot`."""
+        """True unless a subclass may have state that the inherited `snapshot` would leave out.
+
+        That is the case if it adds attributes or overrides `apply`, but does not override `snapshot`.
+        """
         return has_complete_snapshots(self, Map, _ATTRIBUTES)
 
 

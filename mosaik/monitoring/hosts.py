@@ -16,7 +16,11 @@ _PRIVATE_NAMES: Final = ("*.localhost", "*.local", "*.internal", "*.svc", "*.hom
 
 
 def is_allowed_host(header: str, allowed: Collection[str]) -> bool:
-    """Accept an IP address, a name without a dot, a private name, or a match of a pattern in ``allowed``."""
+    """Return True if a request with this Host header is safe to answer, despite DNS rebinding.
+
+    That holds for an IP address, a name without a dot, a private name such as ``*.local``, and a name that
+    matches a glob pattern in ``allowed``.
+    """
     with suppress(ValueError):
         name = urlsplit(f"//{header}").hostname or ""
         patterns = (*_PRIVATE_NAMES, *map(str.lower, allowed))

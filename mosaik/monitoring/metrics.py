@@ -376,7 +376,10 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
 
 
 def _limit_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
-    """Yield the use of each limit. A limit of the whole node gets an empty ``group`` label."""
+    """Yield gauges for the maximum and the current use of each limit, such as the number of connections.
+
+    A limit of the whole node gets an empty ``group`` label.
+    """
     limits = {
         ("" if each.name in NODE_LIMITS else name, each.name): each
         for name, group in groups
@@ -466,7 +469,10 @@ def _task_functions(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metri
 
 
 def _member_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
-    """Yield the leader's view of each member. If all nodes exported theirs, the series would be squared."""
+    """Yield gauges for each member's connection and lag, in the groups that this node leads.
+
+    If every node exported them for every member, the number of series would grow quadratically.
+    """
     members: list[tuple[Sequence[str], MemberReport]] = [
         ((name, _short(member.peer)), member)
         for name, group in groups

@@ -262,7 +262,7 @@ class Monitor:
 
 
 async def _in_slices(groups: list[RunningGroup], visit: Callable[[RunningGroup], None]) -> None:
-    """Visit each group, and yield to the event loop regularly. A node may have a thousand."""
+    """Call ``visit`` for each group, and let the event loop run regularly. There may be a thousand groups."""
     until = time.monotonic() + SLICE
     for running in groups:
         if time.monotonic() > until:

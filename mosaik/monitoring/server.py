@@ -130,7 +130,10 @@ class MonitoringServer:
 async def _require_host(
     app: ASGIApp, hosts: Collection[str], scope: Scope, receive: Receive, send: Send
 ) -> None:
-    """Pass a request to the application, unless another party may control the name in its Host header."""
+    """Pass a request to the application, or answer 403 if its Host header is not an allowed name.
+
+    This stops a web page that has pointed its own domain at this address (DNS rebinding).
+    """
     if not is_allowed_host(Headers(scope=scope).get("host", "localhost"), hosts):
         refusal = "use an IP address as the Host, or add the name to [monitoring] allowed_hosts\n"
         app = PlainTextResponse(refusal, 403)
@@ -143,7 +146,10 @@ class _Config(uvicorn.Config):
 
 
 class _Connection(H11Protocol):
-    """uvicorn's HTTP/1.1 connection, with limits on the number, the time and the size."""
+    """uvicorn's HTTP/1.1 connection, which is dropped if a request is too slow or too large.
+
+    It also lists itself in ``connections``, so that the server can limit the number of connections.
+    """
 
     def __init__(
         self, config: uvicorn.Config, state: ServerState, connections: dict[_Connection, None]

@@ -1,4 +1,4 @@
-"""Who may do what: a caller's rights, and the replicated record of the rights that were withdrawn."""
+"""Access control: the rights of a client's credential, and the replicated list of revoked credentials."""
 
 from __future__ import annotations
 
@@ -17,16 +17,20 @@ MAX_REVOKED: Final = 10_000
 
 
 class OperatorCommand:
-    """The base of a command that needs the role operator. The member that receives one logs its ``repr``."""
+    """The base class of the commands that a client may send only if its credential has the role "operator".
+
+    The member that receives such a command logs its ``repr``.
+    """
 
     __slots__ = ()
 
 
 class Caller(NamedTuple):
-    """An authenticated client without the group key.
+    """The name and the rights of a client that has authenticated with a credential, not with the group key.
 
-    Empty ``prefixes`` allow every key. An empty ``allow`` allows every command, query and watch. Otherwise it
-    names the only commands and queries, and watches need ``allow_watch``.
+    ``prefixes`` limits the client to the keys that start with one of them. If it is empty, every key is
+    allowed. An empty ``allow`` allows every command, query and watch. Otherwise ``allow`` names the only
+    commands and queries that are allowed, and watches need ``allow_watch``.
     """
 
     name: str
@@ -36,7 +40,7 @@ class Caller(NamedTuple):
     allow_watch: bool = False
 
     def lacks(self, role: Role, action: str) -> PermissionDenied | None:
-        """Return the error for an action that needs ``role``, or None if the caller's includes it."""
+        """Return the error that refuses ``action`` if the caller's role is below ``role``, or else None."""
         if ROLES.index(self.role) >= ROLES.index(role):
             return None
         return self.denial(f"has the role {self.role}, and {action} needs the role {role}")
@@ -48,21 +52,24 @@ class Caller(NamedTuple):
 
 
 class Access(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The names that a group no longer accepts, as of one position in its log.
+    """The names of the credentials that a group has revoked, as of one position in its log.
 
-    A change is an `Access` too, and is merged by union. So changes may be repeated and reordered,
-    and none undoes another. The session table holds the record, and snapshots hold it as a row.
+    A change is an `Access` too, and is merged by union. So changes may be repeated and reordered, and none
+    undoes another. The replicated table of client sessions holds this record, and snapshots store it.
     """
 
     revoked: frozenset[str] = frozenset()
 
     def merge(self, change: Access) -> Access:
-        """Return the record after a change, unless that would exceed `MAX_REVOKED`."""
+        """Return this record with the names that ``change`` revokes added to it.
+
+        If the result would have more than `MAX_REVOKED` names, return this record unchanged.
+        """
         revoked = self.revoked | change.revoked
         return Access(revoked) if len(revoked) <= MAX_REVOKED else self
 
     def refusal(self, name: str) -> PermissionDenied | None:
-        """Return the error for a caller whose name is revoked, or None."""
+        """Return the error to raise if the credential with this name is revoked, or else None."""
         if name not in self.revoked:
             return None
         message = f"the credential {name!r} is revoked. Issue a credential with a new name"

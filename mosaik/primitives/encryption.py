@@ -1,10 +1,12 @@
-"""The keys and the two constructions of encryption at rest. Only the key files are accessed here.
+"""Encryption at rest: the keys, and the encryption of single messages and of long streams.
+
+The only files that this module accesses are the key files.
 
 Theory of operation
 -------------------
 A *message* is ``salt (24) ‖ ciphertext ‖ tag (16)``. It is encrypted with AES-256-GCM under a subkey of its
 own, which HKDF-SHA256 expands from the key and the random salt. No subkey is used twice, so the nonce is
-constant, and GCM's limit of 2**32 random nonces per key does not apply. Nothing is counted, so a crash, a
+constant, and GCM's limit of 2**32 random nonces per key does not apply. No counter is used, so a crash, a
 restored disk or a rewritten index cannot repeat a nonce. The associated data says where the message belongs.
 
 A *stream* is a series of messages of `BLOCK_SIZE` bytes each, and a shorter last one that may be empty. The
@@ -97,7 +99,10 @@ class EncryptionKey:
         write_new_file(path, "encryption key", FILE_PREFIX + self._secret.hex().encode() + b"\n")
 
     def encrypt(self, plaintext: bytes, context: bytes) -> bytes:
-        """Return a message that only `decrypt` with the same ``context`` accepts."""
+        """Encrypt ``plaintext``. The result can be decrypted only with this key and the same ``context``.
+
+        ``context`` says where the data belongs. It is authenticated, but is not part of the result.
+        """
         # Unlike `os.urandom`, this keeps the interpreter lock, for which a busy loop would compete.
         salt = ssl.RAND_bytes(_SALT_SIZE)
         return salt + self._cipher(salt).encrypt(_NONCE, plaintext, context)
@@ -142,7 +147,11 @@ def require_key(keys: Keys, key_id: str, what: str, url: str = "") -> Encryption
 
 
 class KeysInUse(NamedTuple):
-    """The keys with which stores are opened. With ``as_found``, each stays encrypted as it is, or not."""
+    """The encryption keys with which stores are opened in the current context.
+
+    With ``as_found``, an existing store keeps its encryption: an encrypted store is not moved to the first of
+    the keys, and an unencrypted store is accepted although there are keys.
+    """
 
     keys: Keys = ()
     as_found: bool = False
@@ -155,7 +164,7 @@ keys_in_use: Final = _in_use.get
 
 @contextmanager
 def using_keys(keys: Keys, *, as_found: bool = False) -> Generator[None]:
-    """Use these keys for the stores and backups that the block opens."""
+    """Use these encryption keys for the stores and backups that are opened inside the `with` block."""
     token = _in_use.set(KeysInUse(keys, as_found))
     try:
         yield
@@ -164,14 +173,21 @@ def using_keys(keys: Keys, *, as_found: bool = False) -> Generator[None]:
 
 
 def block_context(stream: bytes, number: int) -> bytes:
-    """Return the associated data of one block of the stream with the name ``stream``."""
+    """Return the associated data with which block ``number`` of the stream named ``stream`` is encrypted.
+
+    It ties the block to its position, so that a block that was moved fails authentication.
+    """
     return b"block" + number.to_bytes(8) + stream
 
 
 async def encrypt_stream(
     key: EncryptionKey, stream: bytes, pieces: AsyncIterable[bytes]
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the messages of a stream with this unique name. They are encrypted off the event loop."""
+    """Encrypt the bytes of ``pieces`` in blocks of `BLOCK_SIZE`, and yield each encrypted block.
+
+    ``stream`` is a unique name for the data, which is authenticated with each block. The encryption runs on a
+    thread, so that it does not block the event loop.
+    """
     numbers = count()
     async for block in in_blocks(pieces, BLOCK_SIZE):
         yield await run_in_thread(partial(key.encrypt, block, block_context(stream, next(numbers))))

@@ -59,10 +59,10 @@ class EntryKind(IntEnum):
 
     Attributes:
         BOOTSTRAPPED: Marks the end of the bootstrap: every initial voter has accepted the cluster.
-            It may hold the first `MachineSpec`.
+            It may hold the first `MachineSpec`, which describes the state machine.
         NOOP: An empty entry, such as the one that a new leader appends.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
-        VERSION: Puts a version of the state machine in force; see `MachineSpec`.
+        VERSION: Makes the group use a version of the state machine from this entry on; see `MachineSpec`.
         MIGRATION: A part of what a `Machine`'s `migrate` or `on_new_cluster` changed. The parts take
             effect together, at the `VERSION` entry that ends them.
     """
@@ -77,7 +77,7 @@ class EntryKind(IntEnum):
 
 
 class InternalCommand:
-    """The base of a command that mosaik itself proposes, such as the firing of a timer."""
+    """The base class of the commands that mosaik itself proposes, such as the firing of a timer."""
 
     __slots__ = ()
 
@@ -86,10 +86,10 @@ _KINDS: dict[int, EntryKind] = {int(kind): kind for kind in EntryKind}
 
 
 class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
-    """One log entry. Two entries are equal if their sealed bytes are equal.
+    """One log entry. Two entries are equal if their encoded bytes are equal.
 
     Attributes:
-        time_ms: The log time at which the entry was sealed, in Unix milliseconds.
+        time_ms: The timestamp that the leader gave the entry, in Unix milliseconds.
         previous: The checksum of the preceding entry.
         checksum: The checksum of this entry, which covers `previous`.
         sealed: The encoded entry, as it is stored and sent.
@@ -125,9 +125,10 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
 
     @property
     def session(self) -> SessionHeader | None:
-        """The header of the session that submitted the command, or None outside a session.
+        """The header that identifies the command's sender and its sequence number, or None if it has none.
 
-        Raises `CodecError` if a newer version of mosaik wrote the header.
+        Replicas use this *session* header to apply a resent command only once. Raises `CodecError` if a newer
+        version of mosaik wrote the header.
         """
         return unwrap(self.payload)[0] if self.kind is EntryKind.COMMAND else None
 
@@ -151,7 +152,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
 
 
 class Corruption(CodecError):
-    """The bytes of a sealed entry fail verification. `index` is the expected one, if it is known."""
+    """An encoded log entry is truncated or fails a check. `index` is its expected index, if known."""
 
     def __init__(self, index: int, reason: str) -> None:
         super().__init__(f"sealed entry {index}: {reason}")
@@ -213,10 +214,10 @@ def split_sealed(
     first: int = 0,
     decode: Callable[[bytes], Any] | None = None,
 ) -> list[Entry[Any]]:
-    """Decode and verify a run of sealed entries. It must start at index `first`, unless that is 0.
+    """Decode and verify concatenated log entries. They must start at index `first`, unless that is 0.
 
-    Every checksum must match and continue the chain, indices must be consecutive, and terms and times must
-    not decrease. The first entry that fails raises `Corruption`.
+    Each entry must match its checksum and name the checksum of the entry before it. Indices must be
+    consecutive, and terms and times must not decrease. The first entry that fails raises `Corruption`.
     """
     entries: list[Entry[Any]] = []
     offset, size = 0, len(blob)
@@ -237,5 +238,5 @@ def split_sealed(
 
 
 def join_sealed(entries: Iterable[Entry[Any]]) -> bytes:
-    """Concatenate sealed entries for storage or transmission."""
+    """Concatenate the encoded bytes of entries, for storage or transmission."""
     return b"".join([entry.sealed for entry in entries])

@@ -24,9 +24,9 @@ LOG_FORMAT: Final = 3
 
 
 class LogId(NamedTuple):
-    """The term, index and chained checksum of a log entry. `LogId()` is the position before entry 1.
+    """The term, index and checksum of a log entry. `LogId()` is the position before entry 1.
 
-    The next entry holds `checksum` as its `previous`.
+    The checksums form a chain: the next entry holds `checksum` as its `previous`.
     """
 
     term: Count = 0
@@ -40,12 +40,13 @@ class LogId(NamedTuple):
 
 
 class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
-    """What a replica needs to know about the entries that a snapshot replaces (thesis §5.1).
+    """What a replica needs to know about the log entries that a snapshot replaces (thesis §5.1).
 
     It is a function of the log up to the snapshot's last entry, so it is equal on all replicas. `time_ms` is
-    that entry's log time, and `machine` the version in force. `configs` has the two newest configurations
-    with their indices, oldest first. `bootstrapped`, `first_command` and `abandon` are the indices of those
-    entries, or 0.
+    that entry's timestamp, and `machine` describes the state machine version that the group used at that
+    point. `configs` has the two newest membership configurations with their indices, oldest first.
+    `bootstrapped`, `first_command` and `abandon` are the indices of the `BOOTSTRAPPED` entry, the first
+    `COMMAND` entry and the `ABANDON` entry, or 0; see `EntryKind`.
     """
 
     cluster_id: bytes = b""
@@ -81,11 +82,11 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
         store: The store's id, 16 bytes. Empty only before the first write.
         incarnation: The number of times that the replica erased its log on purpose. It never
             decreases.
-        cluster_id: The cluster that this incarnation belongs to, or empty while it is
-            uninitialized.
+        cluster_id: The id of the cluster (one bootstrap of the group and the log that grows from it) that the
+            replica belongs to, or empty while the replica is uninitialized.
         bootstrap_proposal: The proposal that created the cluster, if this replica accepted it.
-        configs: The indices of the two newest `CONFIG` entries and of those in a suspect tail,
-            oldest first.
+        configs: The indices of the two newest `CONFIG` entries, and of any among the unreadable entries at
+            the end of the log, oldest first.
         bootstrapped: The index of the `BOOTSTRAPPED` entry, or 0.
         first_command: The index of the first `COMMAND` entry, or 0.
         abandon: The index of the `ABANDON` entry, or 0.
@@ -118,7 +119,10 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_unfinished_copy(self) -> bool:
-        """True until a copy or a restore has verified the log, and given it its cluster id."""
+        """True if this log is the target of a copy or a restore that has not finished.
+
+        Such a log has `quarantine` set, and gets its cluster id only after it has been verified.
+        """
         return self.quarantine and not self.cluster_id
 
 
@@ -126,7 +130,7 @@ class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
     """One atomic, synced change to a log. The fields take effect in the order listed.
 
     Attributes:
-        hard_state: Replaces the hard state.
+        hard_state: Replaces the replica's `HardState`, which holds its term and its vote.
         reset_to: Deletes every entry. The log continues after this log id. The recorded snapshot
             is forgotten, unless it ends there.
         truncate_from: Deletes the entries at and above this index.

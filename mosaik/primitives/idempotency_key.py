@@ -1,8 +1,12 @@
-"""An idempotency key as a caller passes it, and the hashes by which the group knows it.
+"""Validate and hash idempotency keys. A group stores only the hashes.
+
+A caller passes either a plain key or a pair ``(scope, key)``. The *scope*, such as a user's id, keeps equal
+keys of different users apart.
 
 A plain key is hashed with BLAKE3. A key with a scope is hashed in BLAKE3's keyed mode, with the hash of the
-scope as the secret. The two modes are separate domains, so no text equals a pair. No separator joins the two
-parts, so two different pairs never become one. These hashes are part of the log format.
+scope as the secret. The two modes are separate domains, so a plain key never has the hash of a pair. No
+separator joins the two parts, so two different pairs never give the same input to the hash. These hashes are
+part of the log format.
 """
 
 from collections.abc import Sequence
@@ -29,7 +33,11 @@ _IF_MISSING: Final = {
 
 
 def hash_key(key: object) -> bytes:
-    """Return the hash of an `IdempotencyKey` and that of its scope, or raise `InvalidIdempotencyKey`."""
+    """Return the hash of an idempotency key, followed by the hash of its scope.
+
+    `key` is a plain key or the pair ``(scope, key)``. A plain key gets `NO_SCOPE` as the second hash. Raise
+    `InvalidIdempotencyKey` if `key` is invalid.
+    """
     if not isinstance(key, tuple | list):  # JSON turns a pair into a list.
         return blake3(_encode(key, "key")).digest(KEY_SIZE) + NO_SCOPE
     parts = cast("Sequence[object]", key)
@@ -42,7 +50,7 @@ def hash_key(key: object) -> bytes:
 
 
 def _encode(part: object, name: str) -> bytes:
-    """Return the text of a key or a scope in UTF-8. A number or a UUID equals its text."""
+    """Return a key or a scope as UTF-8. An int or a UUID gives the same bytes as its `str` does."""
     if isinstance(part, UUID):
         part = str(part)
     elif isinstance(part, int) and not isinstance(part, bool):

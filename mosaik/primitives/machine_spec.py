@@ -21,18 +21,21 @@ Schema = tuple[tuple[str, str], ...]
 
 
 class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
-    """The payload of a `VERSION` entry, and of a `BOOTSTRAPPED` entry that is not empty.
+    """The log's record of the version and the schema of the state machine that a group uses.
 
-    A `Machine` may have several specs of one version.
+    It is the payload of a `VERSION` entry, and of a `BOOTSTRAPPED` entry that is not empty. The log of a
+    `Machine` may hold several specs with the same version.
 
     Attributes:
-        version: The version that is in force from this entry on.
-        signature: The signature of the machine that wrote the spec. After a rebind to another machine,
-            `schema` no longer applies.
-        schema: The commands of that version of a plain `StateMachine`. It is empty for a `Machine`.
-        protocol: The version of the bond protocol that every member speaks, or 0 if none is recorded.
-        contents: The JSON document that describes a `Machine`; see `mosaik.machines.schema.spec`.
-            It is empty for a plain `StateMachine`.
+        version: The state machine version that the group uses from this entry on.
+        signature: The value that identifies the state machine which wrote the spec. After `mosaik log rebind`
+            has moved the log to another machine, `schema` no longer applies.
+        schema: The description of the commands of that version, for a class that implements `StateMachine`
+            directly. It is empty for a `Machine`.
+        protocol: The version of the protocol between members that all of them speak, or 0 if none is
+            recorded.
+        contents: The JSON document that describes a `Machine`; see `mosaik.machines.schema.spec`. It is empty
+            for a plain `StateMachine`.
     """
 
     version: MachineVersion = 1
@@ -43,7 +46,10 @@ class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_of_machine(self) -> bool:
-        """True if a `Machine` wrote the spec, so that the state is rows."""
+        """True if the spec describes a `Machine`, and not a class that implements `StateMachine` directly.
+
+        The state of a `Machine` is stored as rows.
+        """
         return bool(self.contents)
 
 
@@ -61,7 +67,7 @@ def machine_spec_of(entry: Entry[Any]) -> MachineSpec | None:
 
 
 def has_room(spec: MachineSpec) -> bool:
-    """Return True if a spec stays within its limit with any protocol version."""
+    """Return True if the encoded spec fits `MAX_SPEC_BYTES`, whatever value its `protocol` field gets."""
     largest = msgspec.structs.replace(spec, protocol=_MAX_PROTOCOL)
     return len(msgspec.msgpack.encode(largest)) <= MAX_SPEC_BYTES
 
@@ -69,7 +75,11 @@ def has_room(spec: MachineSpec) -> bool:
 def describe_difference(
     here: Iterable[tuple[str, str]], there: Iterable[tuple[str, str]], where: str
 ) -> str:
-    """List the first few paths at which two schemas differ. ``where`` locates the second one."""
+    """Describe the first few places at which two schemas differ, for an error message.
+
+    Each schema consists of pairs of a field's path and its type. ``where`` says in words where the schema
+    ``there`` was found.
+    """
     ours, theirs = dict(here), dict(there)
     paths = sorted(path for path in {*ours, *theirs} if ours.get(path) != theirs.get(path))
     listed = [

@@ -1,4 +1,7 @@
-"""`Pack`, the command in which an import sends many calls of a `Machine`; see `mosaik.groups.importing`."""
+"""`Pack`, a command that bundles many calls of a `Machine` into one log entry, for bulk imports.
+
+`mosaik.groups.importing` sends such commands.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -15,16 +18,17 @@ PACK_NAME: Final = "@pack"
 class Pack(
     msgspec.Struct, frozen=True, tag=PACK_NAME, tag_field=NAME_FIELD, forbid_unknown_fields=True
 ):
-    """Encoded calls that share a log entry.
+    """A command that holds many encoded calls, so that they share one log entry.
 
-    Its result is how many of the first calls have succeeded. The others have had no effect.
+    The command's result is the number of calls, counted from the first, that have succeeded. The remaining
+    calls have had no effect.
     """
 
     calls: list[bytes]
 
 
 class _Outcome(msgspec.Struct, array_like=True):
-    """The status and the result at the start of a command's encoded effects."""
+    """The status and the result of a command, which the log records before the changes that it made."""
 
     status: int
     result: object
@@ -46,9 +50,10 @@ def calls_in(pack: bytes) -> list[bytes]:
 
 
 def logged_calls(payload: bytes) -> list[bytes]:
-    """Return the encoded calls that a log entry has run: its command, or a pack's successful calls.
+    """Return the encoded calls that a log entry has run: its command, or the successful calls of a `Pack`.
 
-    The importer sends the others of a pack again. Raise `CodecError` if the payload is malformed.
+    The remaining calls of a `Pack` are left out, because the importer sends them again. Raise `CodecError` if
+    the payload is malformed.
     """
     if (command := command_of(payload)) is None:
         return []
@@ -62,7 +67,7 @@ def logged_calls(payload: bytes) -> list[bytes]:
 
 
 def names_in(pack: bytes, count: int) -> list[str]:
-    """Return the names of the first ``count`` calls of a pack. These are the calls that succeeded."""
+    """Return the method names of the first ``count`` calls of a `Pack`, which are those that succeeded."""
     return [*map(name_in, calls_in(pack)[:count])] if count else []
 
 

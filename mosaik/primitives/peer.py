@@ -152,7 +152,7 @@ _wire_signed: Codec[_WireSigned] = PlainCodec(_WireSigned, limit=MAX_ENTRY_SIZE 
 
 
 class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's description of itself.
+    """A node's description of itself, which it signs and gossips to the other nodes of its network.
 
     Attributes:
         network: The id of the node's network.
@@ -189,7 +189,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
         return self.version > other.version
 
     def tickets_of(self, class_: bytes) -> tuple[Ticket, ...]:
-        """Return the tickets of one class."""
+        """Return the node's tickets (credentials) whose `Ticket.class_` is `class_`."""
         return tuple(ticket for ticket in self.tickets if ticket.class_ == class_)
 
     def revised(self, now_ms: int, **changes: Any) -> PeerEntry:

@@ -97,6 +97,9 @@ class IndexRange(_Ends):
 
 
 def applied_from(first: int) -> Iterator[Applied[Any]]:
-    """Return consecutive indices whose ``result`` is yet to be set, at half the cost of the constructor."""
+    """Return an iterator of `Applied` objects for the log indices from ``first`` on.
+
+    The caller must set the ``result`` of each. Skipping the constructor in this way halves the cost.
+    """
     new: Callable[..., Applied[Any]] = int.__new__
     return map(new, repeat(Applied), count(first))

@@ -1,4 +1,7 @@
-"""The header that marks a command as part of a session (thesis §6.3).
+"""The headers that precede an encoded command in a log entry's payload, above all the session header.
+
+A *session* is one sender's numbered series of commands. The numbers let replicas apply a resent command only
+once (section 6.3 of Ongaro's thesis on Raft).
 
 The payload of a `COMMAND` entry is MessagePack, which never uses the byte 0xC1. A session's payload
 starts with that byte:
@@ -18,8 +21,9 @@ offset  size  field
 All integers are big-endian. The headers of commands that are sent together differ only in their last
 byte, so replicas handle them as one `SessionRun` and parse only the first.
 
-Operations 5 and 8 belong to no session, so their numbers are 0. An encoded `Access` follows those of
-operation 5, and a step of a purge those of operation 8.
+Operations 5 and 8 belong to no session, so their numbers are 0. In operation 5, an encoded `Access` follows
+the numbers. In operation 8, a step of a *purge* follows them. A purge erases deleted data from the logs and
+snapshots of every member.
 
 Operation 9 is a *repeat*: operation 2 or 4 without its command. A leader logs that in place of a command
 which it expects to be skipped, so that arguments which a purge has erased do not return to the disks.
@@ -28,7 +32,8 @@ The member that serves a client with a credential puts a *stamp* before each of 
 without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.
 
 The leader of a `Machine` puts the *effects* before all of that: 0xC1, 7, their length in four bytes, and
-their encoding. They are empty if it did not run the command.
+their encoding. The effects are the changes that the command made. They are empty if the leader did not run
+the command.
 """
 
 from __future__ import annotations
@@ -71,7 +76,7 @@ _SINGLE_BYTES: Final = [bytes((each,)) for each in _ALL_BYTES]
 
 
 class SessionOp(IntEnum):
-    """The operation that a session entry performs."""
+    """What a log entry with a session header does, such as running a command or closing the session."""
 
     COMMAND = 2
     CLOSE = 3
@@ -90,10 +95,11 @@ _OPS: Final = {**{int(op): op for op in SessionOp}, _KEYED: SessionOp.COMMAND}
 
 
 class SessionHeader(NamedTuple):
-    """The header that precedes a session's command.
+    """The parsed header that says which session sent a command, and which number the command has in it.
 
-    ``key`` is empty, or holds the three hashes. ``caller`` is the name in the stamp, or empty. ``change`` is
-    what follows the numbers of an operation without a session.
+    ``key`` is empty, or holds the hashes of the idempotency key, its scope and the command. ``caller`` is the
+    name of the sender's credential, or empty. ``change`` is the content of an `ACCESS` or `PURGE` operation,
+    which belongs to no session.
     """
 
     op: SessionOp
@@ -107,7 +113,7 @@ class SessionHeader(NamedTuple):
 
     @property
     def scope(self) -> bytes:
-        """The hash of the key's scope, or `NO_SCOPE`."""
+        """The hash of the scope in an idempotency key ``(scope, key)``, or `NO_SCOPE` for a plain key."""
         return self.key[KEY_SIZE:-FINGERPRINT_SIZE]
 
     def __str__(self) -> str:
@@ -123,7 +129,10 @@ class SessionHeader(NamedTuple):
 
 
 class SessionRun(Struct, gc=False):
-    """``count`` commands of one session, numbered from ``sequence`` on, with otherwise equal headers."""
+    """Describes ``count`` consecutive commands of one session, which are numbered from ``sequence`` on.
+
+    Their headers differ only in the sequence number, so a replica can handle the commands together.
+    """
 
     session: int
     first_unanswered: int
@@ -146,16 +155,23 @@ class SessionId(NamedTuple):
         return cls(int.from_bytes(os.urandom(8)) >> 2 << 1 | is_member, epoch)
 
     def header(self, first_unanswered: int, sequence: int, key: bytes = b"") -> bytes:
-        """Return the bytes that precede one command."""
+        """Return the encoded header of the command with the number ``sequence`` in this session.
+
+        ``first_unanswered`` is the lowest number whose result the sender still waits for. ``key`` holds the
+        hashes of an idempotency key, if the command has one.
+        """
         op = _KEYED if key else _COMMAND
         return _HEAD.pack(SESSION_MARK, op, *self, first_unanswered, sequence) + key
 
     def prefix(self, first_unanswered: int) -> bytes:
-        """Return the header of a command without a key, except for its sequence number."""
+        """Return the header of a command without an idempotency key, up to its final sequence number."""
         return self.header(first_unanswered, 0)[:-8]
 
     def wrap(self, first_unanswered: int, sequence: int, commands: Sequence[bytes]) -> list[bytes]:
-        """Return the payloads of commands without keys, numbered from ``sequence`` on."""
+        """Put a session header before each encoded command, numbering the commands from ``sequence`` on.
+
+        The commands get no idempotency key.
+        """
         payloads: list[bytes] = []
         while (done := len(payloads)) < len(commands):
             header = self.header(first_unanswered, sequence + done)
@@ -176,7 +192,11 @@ def wrap(header: SessionHeader, command: bytes = b"") -> bytes:
 
 
 def without_command(payload: bytes) -> bytes:
-    """Return the repeat for the submitted command of a session, and any other payload as it is."""
+    """Remove the command from a session's payload, and return the header alone, marked as `REPEAT`.
+
+    A leader logs such a payload in place of a command that it expects to be skipped as a duplicate. Any
+    payload that is not a session's command is returned unchanged.
+    """
     header, _ = unwrap(payload)
     if header is None or header.op is not SessionOp.COMMAND:
         return payload
@@ -184,13 +204,19 @@ def without_command(payload: bytes) -> bytes:
 
 
 def stamp(caller: str) -> bytes:
-    """Return the bytes that precede the payloads of a caller. There are none for the empty name."""
+    """Return the prefix, or *stamp*, that records in a payload the name of the sending client's credential.
+
+    The result is empty if the name is empty.
+    """
     name = caller.encode()
     return _STAMP + _SINGLE_BYTES[len(name)] + name if name else b""
 
 
 def stamp_of(payload: bytes) -> bytes:
-    """Return the stamp at the start of a payload, or no bytes. Raise `CodecError` if it is incomplete."""
+    """Return the prefix of a payload that names the sender's credential, or b"" if there is no such prefix.
+
+    Raise `CodecError` if the prefix is incomplete.
+    """
     if payload[:2] != _STAMP:
         return b""
     if len(payload) < 3 or not 0 < payload[2] <= len(payload) - 3:
@@ -199,12 +225,16 @@ def stamp_of(payload: bytes) -> bytes:
 
 
 def with_effects(effects: bytes, payload: bytes) -> bytes:
-    """Put the encoded effects before the payload that was submitted."""
+    """Prefix a submitted payload with its effects: the encoded changes that running the command made."""
     return b"".join((_EFFECTS, len(effects).to_bytes(4), effects, payload))
 
 
 def split_effects(payload: bytes) -> tuple[bytes | None, bytes]:
-    """Undo `with_effects`, or raise `CodecError`. The effects are None if the payload has none."""
+    """Split a log entry's payload into the encoded changes that its command made and the submitted payload.
+
+    This reverses `with_effects`. The first item is None if the payload records no changes. Raise `CodecError`
+    if the payload is truncated.
+    """
     if payload[:2] != _EFFECTS:
         return None, payload
     end = EFFECTS_OVERHEAD + int.from_bytes(payload[2:EFFECTS_OVERHEAD])
@@ -214,19 +244,28 @@ def split_effects(payload: bytes) -> tuple[bytes | None, bytes]:
 
 
 def require_no_effects(payload: bytes) -> None:
-    """Raise `CodecError` if a submitted payload has effects."""
+    """Raise `CodecError` if a submitted payload already has a record of state changes before its command.
+
+    Only the leader may add that record, the *effects*, after it has run the command.
+    """
     if payload[:2] == _EFFECTS:
         raise CodecError("a command came with effects, which only the leader may add")
 
 
 def has_reserved(payloads: Sequence[bytes]) -> bool:
-    """Return True if any payload has a header that only a member may create, such as a stamped header."""
+    """Return True if any payload has a header that only a member may create, and that no client may send.
+
+    An example is the header that names the client's credential.
+    """
     others = {*map(_operation, payloads)} - _FROM_CLIENTS
     return bool(others) and any(map(has_session, others))
 
 
 def caller_of(payload: bytes) -> str:
-    """Return the name in a payload's stamp, or an empty string. Raise `CodecError` if it is malformed."""
+    """Return the name of the sender's credential that a payload starts with, or "" if it names none.
+
+    Raise `CodecError` if the name is malformed.
+    """
     try:
         return stamp_of(payload)[3:].decode()
     except UnicodeDecodeError as error:
@@ -245,7 +284,10 @@ def session_of(payload: bytes) -> bytes:
 
 
 def fingerprint_of(canonical: bytes) -> bytes:
-    """Return the hash of a command that follows the hashes of its idempotency key."""
+    """Return the hash of a canonically encoded command, which is logged with the command's idempotency key.
+
+    The hash reveals whether a key is used again for a different command.
+    """
     return blake3(canonical).digest(FINGERPRINT_SIZE)
 
 
@@ -288,7 +330,10 @@ def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
 
 
 def command_of(payload: bytes) -> bytes | None:
-    """Return the encoded command in a payload, or None if it has another operation."""
+    """Return the encoded command in a payload, without the headers.
+
+    Return None if the payload holds no command, for example because it closes a session.
+    """
     if payload[:2] == _COMMAND_PREFIX and len(payload) >= _SIZE:
         return payload[_SIZE:]
     header, command = unwrap(payload)
@@ -301,7 +346,10 @@ _command = itemgetter(slice(_SIZE, None))
 
 
 def plain_command_of(payload: bytes) -> bytes:
-    """Return the command after a session header without a stamp or a key. For other payloads, it is empty."""
+    """Return the encoded command of a payload that has only the basic session header before it, or else b"".
+
+    The result is therefore also empty for a payload that has an idempotency key or names a credential.
+    """
     return payload[_SIZE:] if payload.startswith(_COMMAND_PREFIX) else b""
 
 
@@ -317,7 +365,10 @@ def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
 
 
 def count_without_session(payloads: Sequence[bytes], stamp: bytes) -> int:
-    """Return how many of the first payloads have this stamp, which may be empty, and no session header."""
+    """Return how many payloads at the start of the list come from one sender and have no session header.
+
+    ``stamp`` is the prefix that names the sender's credential. It is empty for a sender without one.
+    """
     if SESSION_MARK in map(_first_byte, filter(None, payloads)):
         for count, payload in enumerate(payloads):
             if not payload.startswith(stamp) or payload.startswith(_MARK, len(stamp)):
@@ -326,7 +377,11 @@ def count_without_session(payloads: Sequence[bytes], stamp: bytes) -> int:
 
 
 def session_runs(payloads: Sequence[bytes], stamp: bytes) -> Iterator[SessionRun]:
-    """Yield the runs of the first payloads that have this stamp, and a session's command without a key."""
+    """Group the payloads at the start of the list into `SessionRun`s: consecutive commands of one session.
+
+    ``stamp`` is the prefix that names the sender's credential, and may be empty. The iteration stops at the
+    first payload that lacks this prefix, is not a session's command, or has an idempotency key.
+    """
     start, size = stamp + _COMMAND_PREFIX, len(stamp) + _SIZE
     for prefix, group in groupby(payloads, itemgetter(slice(size - 1))):
         if not prefix.startswith(start):
@@ -349,6 +404,9 @@ def _count_up(payloads: Sequence[bytes], offset: int) -> bool:
 
 
 def commands_in_runs(payloads: Sequence[bytes], stamp: bytes) -> list[bytes]:
-    """Return the encoded commands in the payloads of `session_runs`."""
+    """Return the encoded commands in payloads that `session_runs` has grouped, without their headers.
+
+    ``stamp`` is the prefix that names the sender's credential, as it was passed to `session_runs`.
+    """
     start = len(stamp) + _SIZE
     return [each[start:] for each in payloads]

@@ -1,4 +1,8 @@
-"""What a follower tells the workers on its host, so that they can confirm reads for the leader."""
+"""The record of its Raft term that a follower publishes to client processes on the same host.
+
+A client sends the record along with its queries. It can spare the leader the round of heartbeats with which
+the leader otherwise confirms that it still leads.
+"""
 
 import msgspec
 
@@ -7,7 +11,10 @@ from mosaik.primitives.position import Count
 
 
 class Testimony(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A follower's statement that it is in this term of this cluster; see `mosaik.replica.witness`."""
+    """A follower's statement of its current Raft term, by which the leader can confirm that it still leads.
+
+    See `mosaik.replica.witness`.
+    """
 
     group: bytes
     cluster_id: bytes

@@ -13,7 +13,7 @@ MAX_TICKET_SIZE: Final = 16 * 1024
 
 
 class Ticket(msgspec.Struct, frozen=True, order=True):
-    """An opaque credential that a peer publishes in its entry.
+    """An opaque credential that a node publishes to the other nodes, so that a group admits it.
 
     Every node of the network can read a ticket. The data must therefore name the peer that it was
     issued to, or another peer could present it. Tickets sort by class and then by data.

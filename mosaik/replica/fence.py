@@ -1,4 +1,4 @@
-"""Stop a member from serving requests if its state differs from that of a majority of the voters.
+"""Fencing: stop a member from serving requests if its state differs from that of most voters.
 
 Theory of operation
 -------------------
@@ -63,7 +63,7 @@ class Fence:
         port.wake()
 
     def poll(self) -> None:
-        """If this member is fenced, have the core save that in the hard state, and give up leadership."""
+        """If this member is fenced (its state has diverged), record that durably and give up leadership."""
         port, view = self._port, self._port.view
         if view is None or not port.fenced.value:
             return

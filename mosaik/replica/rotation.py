@@ -30,10 +30,10 @@ from mosaik.storage.data_dir.retired_keys import KeyFloor
 
 
 class RetiredKeys:
-    """Saves in the data directory which generations of the group key are retired; see `KeyFloor`.
+    """Records in the data directory which old group keys are no longer valid after a key rotation.
 
-    Creating the object retires the keys that the file already lists as retired. It raises
-    `ConfigError` if no key is left.
+    The keys are numbered by generation, and the file holds the oldest valid one; see `KeyFloor`. Creating the
+    object retires the keys that the file already lists as retired. It raises `ConfigError` if no key is left.
     """
 
     def __init__(self, config: GroupConfig, data_dir: Path | None, activity: Activity) -> None:
@@ -65,7 +65,10 @@ class RetiredKeys:
         return None
 
     def restore(self) -> list[Path]:
-        """Write the `KeyFloor` file again if it was deleted, and then return its path. This call blocks."""
+        """Write the file of retired keys again if it was deleted or is out of date. This call blocks.
+
+        Return a list with the file's path if it was written, and otherwise an empty list.
+        """
         floor = self._on_disk
         if self._record is None or not floor or self._record.read() >= floor:
             return []

@@ -38,7 +38,8 @@ FENCED: Final = (
 class CommitHistory:
     """The recent values of the commit index, one per second.
 
-    They turn a lag in entries, which is large whenever the throughput is high, into a lag in time.
+    They allow a member's lag to be measured in seconds. A lag in entries would say little, because it is
+    large whenever the throughput is high.
     """
 
     def __init__(self) -> None:
@@ -169,7 +170,10 @@ class StatePublisher:
         self._apply_timer = IndexTimer(activity.apply_latency)
 
     def publish(self, view: View, *, write_blocker: str = "") -> None:
-        """Update the state after a step of the core. The node is offline while writes are blocked."""
+        """Copy the latest Raft state (``view``) into the `GroupState`.
+
+        ``write_blocker`` says why the store accepts no writes. If it is set, the node is reported as offline.
+        """
         state, leader = self._state, view.leader
         if leader is not self._leader:
             self._leader = leader
@@ -192,7 +196,10 @@ class StatePublisher:
             state.quorum_lost.set(False)
 
     def on_progress(self, view: View) -> None:
-        """Update the indices. That is enough after a routine step."""
+        """Update only the log's last position and the commit index, and time commits and applies.
+
+        The driver calls this instead of `publish` when nothing else has changed.
+        """
         state = self._state
         state.last_view = view
         if state.log.value != (view.last_term, view.last_index):
@@ -268,7 +275,10 @@ class StatePublisher:
             self._update_online()
 
     def on_machine_reset(self) -> None:
-        """Reset the indices. The log that is applied next may belong to another cluster."""
+        """Reset the commit index and the applied index, because the state machine was reset.
+
+        The log that is applied next may belong to another cluster.
+        """
         self._state.commit_index = self._catch_up_index = 0
         self._state.commit_history = CommitHistory()
         self.on_restored(0, 1)
@@ -280,9 +290,10 @@ class StatePublisher:
         self._update_online()
 
     def hold(self, *, is_held: bool) -> None:
-        """While ``is_held``, keep the node from coming online, because its schema is being logged.
+        """Keep the node from being reported as online while ``is_held`` is True.
 
-        A node that is already online stays online.
+        A leader uses this while it records additions to the state machine's schema in the log. A node that is
+        already online stays online.
         """
         was_held, self._is_held = self._is_held, is_held
         if was_held and not is_held:

@@ -78,10 +78,10 @@ class TaskDrain:
             await runner.close(self._grace)
 
     async def before_quorum_ends(self, statuses: PeerStatuses) -> None:
-        """If the group would lose its quorum without this voter, wait for the leader's running tasks.
+        """If the group would lose its quorum without this closing voter, wait for the leader's running tasks.
 
-        The caller must first mark this member as closing in its status, so that other closing
-        voters see it.
+        The leader needs a quorum to commit their results. The caller must first mark this member as closing
+        in its status, so that other closing voters see it.
         """
         port = self._port
         if self._host.leader.task_runner is None or port.view is None:

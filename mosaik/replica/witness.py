@@ -1,4 +1,8 @@
-"""Witness reads: a worker brings the leader the evidence that a round would fetch from a follower.
+"""Witness reads: linearizable queries for which the leader need not contact its followers.
+
+A *worker* is a client process on the same host as a member. It reads that member's term from a file, and
+sends this *testimony* with its queries. That can replace the *round* of heartbeats with which the leader
+confirms that it still leads.
 
 Theory of operation
 -------------------
@@ -45,7 +49,7 @@ _LOOK_INTERVAL: Final = 64
 
 
 class WitnessFile(Protocol):
-    """A file that a worker has opened. Both methods may raise `OSError`."""
+    """A file in which a member publishes its term, as a client reads it. Methods may raise `OSError`."""
 
     def read(self) -> bytes: ...
 
@@ -55,10 +59,16 @@ class WitnessFile(Protocol):
 
 
 class WitnessFiles(Protocol):
-    """The directory that a member shares with its workers; see `mosaik._system.locked_files`."""
+    """The directory in which a member publishes files for the client processes on its host.
+
+    See `mosaik._system.locked_files`.
+    """
 
     def publish(self, name: str, content: bytes) -> Callable[[], None]:
-        """Put a new locked file under a name, or raise `OSError`. Return the function that withdraws it."""
+        """Create a locked file with this name and content, or raise `OSError`.
+
+        Return a function that withdraws the file, after which readers no longer trust it.
+        """
         ...
 
     def open(self, name: str) -> WitnessFile:
@@ -67,9 +77,10 @@ class WitnessFiles(Protocol):
 
 
 class WitnessPublisher:
-    """Publishes this member's `Testimony` for one group in a file, which the workers on its host read.
+    """Publishes this follower's current term (a `Testimony`) in a file, for the clients on its host.
 
-    The file is named after the cluster, whose id every client knows.
+    A client sends the testimony with its queries, as evidence that the leader still leads. The file is named
+    after the cluster, whose id every client knows.
     """
 
     def __init__(self, files: WitnessFiles) -> None:
@@ -79,7 +90,10 @@ class WitnessPublisher:
         self._has_warned = False
 
     def follow(self, testimony: Testimony | None) -> None:
-        """Withdraw the published testimony if it differs from this one, and try to publish this one."""
+        """Make the published file hold ``testimony``, or withdraw the file if that is None.
+
+        An outdated file is always withdrawn. If the new one cannot be written, a warning is logged.
+        """
         if testimony == self._published:
             return
         withdraw, self._withdraw, self._published = self._withdraw, None, None
@@ -99,7 +113,7 @@ class WitnessPublisher:
 
 
 class WitnessReader:
-    """A client's access to the file of the member on its host. Any thread may use it."""
+    """Reads, for a client, the file in which the member on its host publishes its term. Thread-safe."""
 
     def __init__(self, files: WitnessFiles) -> None:
         self._files: Final = files
@@ -107,9 +121,10 @@ class WitnessReader:
         self._misses = 0
 
     def read(self, cluster_id: bytes) -> bytes:
-        """Return the member's encoded `Testimony`, or no bytes if there is none.
+        """Return the encoded `Testimony` (the current term) of this host's member, or ``b""`` if it has none.
 
-        It is evidence only for queries that have already begun. Never keep it for later queries.
+        It shows that the leader still leads only for queries that began before this call. Never keep it for
+        later queries.
         """
         try:
             file = self._file

@@ -1,4 +1,4 @@
-"""What watches, serves or operates a running replica: status, clients, backups, purges and leadership.
+"""The services around a running member: status, client connections, backups, erasing data and leadership.
 
 Each entry imports only those below it, and `mosaik.replica` imports none.
 

@@ -50,7 +50,7 @@ _rewritten: Final = WeakKeyDictionary[EngineStore, int]()
 
 
 class DiskRoom(Service):
-    """A service that keeps log entries held for a backup or a member from filling ``group``'s disk.
+    """A service that keeps the entries retained for a backup or a slow member from filling the disk.
 
     ``groups`` are all groups of the node, which are assumed to share one volume.
     """
@@ -88,7 +88,10 @@ class DiskRoom(Service):
             self._group.snapshots.retry_now()
 
     def _limit_holds(self, groups: list[RunningGroup], spare: float) -> None:
-        """Give each of these groups a part of ``spare`` in proportion to the growth of its log."""
+        """Limit the bytes of old entries that each of these groups may keep for a backup or a slow member.
+
+        Each group gets a part of the ``spare`` disk space in proportion to the growth of its log.
+        """
         total = sum(_log_growth(each) for each in self._groups if _may_hold(each))
         share = max(spare / max(total, 1), _MIN_HOLD_SHARE)
         for each in groups:
@@ -97,7 +100,10 @@ class DiskRoom(Service):
                 each.port.wake()
 
     async def _spare(self, opened: OpenedLog) -> float:
-        """Return the spare bytes of the log's volume. They may be negative, and are infinite if unknown."""
+        """Return the bytes that would be free on the log's volume after every group's next snapshot.
+
+        The result may be negative, and is infinite if it is unknown.
+        """
         directory = opened.store.directory
         if directory is not None and not opened.store.is_remote:
             # RuntimeError: no thread can be started just now.
@@ -108,7 +114,7 @@ class DiskRoom(Service):
         return inf
 
     async def _shrink(self, opened: OpenedLog) -> bool:
-        """Have the store rewritten. Return True if that has freed a useful amount."""
+        """Rewrite the store's files to release unused space. Return True if at least 1 MiB was freed."""
         name, store = self._group.port.name, opened.store
         try:
             freed = await opened.call(partial(_rewrite, store))
@@ -139,7 +145,7 @@ def _needed(group: RunningGroup) -> float:
 
 
 def _may_hold(group: RunningGroup) -> bool:
-    """Return True if a group's holds would take space on the volume."""
+    """Return True if a group's log is open and durable, so that entries that it keeps take disk space."""
     return group.opened is not None and not group.opened.volatile
 
 

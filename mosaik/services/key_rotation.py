@@ -1,4 +1,4 @@
-"""The last step of a key rotation, for `Group` and for an operator. `replica.rotation` has the theory."""
+"""The last step of replacing a group's key, for `Group` and for an operator. See `replica.rotation`."""
 
 from mosaik.errors import GroupError
 from mosaik.primitives.ids import PeerId
@@ -8,7 +8,11 @@ from mosaik.services.status.build import is_available, old_key_uses, proven_key
 
 
 async def finish_key_rotation(running: RunningGroup) -> list[PeerId]:
-    """Retire the old key and remove the members without the new one."""
+    """Stop accepting the old group key, and remove the members without the new one. Return their ids.
+
+    Raise `GroupError` if this member has no new key, if the group would lose its quorum, or if something else
+    on a member still depends on the old key.
+    """
     keys = running.config.keys
     await running.mesh.statuses.probe()  # A slow member may have other uses of the key to report.
     await running.mesh.statuses.refresh()

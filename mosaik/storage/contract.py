@@ -21,7 +21,7 @@ Terms
 - A store is *poisoned* after a write with an unknown outcome. It then refuses all calls until it is
   reopened.
 
-``docs/explanation/storage.md`` lists the rules that every backend must follow, and
+``docs/reference/storage-rules.md`` lists the rules that every backend must follow, and
 ``mosaik storage check`` tests them.
 """
 
@@ -51,7 +51,7 @@ class Capability(StrEnum):
 
 
 class Description(msgspec.Struct, frozen=True, kw_only=True):
-    """The effective configuration of an open store, as read back from the engine.
+    """The effective configuration of an open store, as its database reports it.
 
     Attributes:
         url: The store's URL, with any password hidden.
@@ -85,5 +85,5 @@ class LogIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def machine(self) -> str:
-        """The signature of the group's state machine, in hex."""
+        """The signature, in hex, that identifies the group's state machine. Empty if it was not recorded."""
         return self.components.get("machine", "")

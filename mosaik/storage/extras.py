@@ -16,7 +16,11 @@ _BUILT_IN: Final = "mosaik.storage.backends."
 
 
 def driver_remedy(scheme: str, install: str) -> str:
-    """Return the end of the error for a backend whose driver the command ``install`` adds."""
+    """Return the advice to append to the error message for a backend whose driver is missing.
+
+    The advice names the shell command ``install``, or other backends if the driver does not exist for this
+    Python version.
+    """
     advice = f"; to add it: {install}" if install else ""
     if (package := own_distribution()) is None:
         return advice
@@ -36,7 +40,7 @@ def driver_remedy(scheme: str, install: str) -> str:
 
 
 def _unavailable_extras(package: Distribution, python: tuple[int, int]) -> set[str]:
-    """Return the extras that need a package which some marker excludes on this Python."""
+    """Return the package's extras that need a dependency which is not available for this Python version."""
     lines = [line.partition(";") for line in package.requires or ()]
     excluded = {
         requirement

@@ -1,9 +1,10 @@
-"""Whether the place of a store lasts through a reboot, and when its container is replaced.
+"""Checks of whether a store's files survive a reboot and the replacement of the node's container.
 
-A store that syncs every write still loses its logs with the file system that holds them. The status reports
-a place that is known not to last. A move asks for more, because it deletes the other copy: the place must be
-known to last. A path outside the data directory is neither. It may be on a volume, or below a mount point
-whose volume was forgotten. The functions block.
+A store that syncs every write still loses its logs with the file system that holds them. The node's status
+reports a file system that is known to be temporary. Moving a log to another store requires more, because it
+deletes the old copy: the new location must be known to be persistent. For a path outside the data directory,
+neither is known. It may be on a volume, or below a mount point whose volume was forgotten. The functions
+block.
 """
 
 from contextlib import suppress
@@ -18,7 +19,7 @@ from mosaik.storage.url import StorageURL
 
 
 def ephemeral_place(store: EngineStore) -> str:
-    """Name the file system of a store's files if it is known not to last. Otherwise return ""."""
+    """Return the name of the file system that holds a store's files if it is temporary, or else ""."""
     with suppress(OSError):
         if (path := _local_path(store)) is not None:
             return ephemeral_file_system(path if is_dir(path) else path.parent)
@@ -26,7 +27,10 @@ def ephemeral_place(store: EngineStore) -> str:
 
 
 def doubt_about_place(store: EngineStore, data_dir: Path) -> str:
-    """Say why a store's place may not last. Return "" on a server, or in ``data_dir`` on a disk."""
+    """Return why a store may not survive a reboot or the replacement of its container.
+
+    Return "" if the store is on a database server, or in ``data_dir`` on a persistent file system.
+    """
     if _is_on_server(store):
         return ""
     if place := ephemeral_place(store):

@@ -1,4 +1,4 @@
-"""A store's location: the form of its URL that is recorded in the data directory and compared.
+"""A store's location: its URL without credentials, which the data directory records for later comparison.
 
 Theory of operation
 -------------------
@@ -54,15 +54,16 @@ _PROCESS_KEY: Final = os.urandom(16)
 
 
 def is_secret(option: str) -> bool:
-    """Return True if an option's name suggests a credential, which is no part of a location."""
+    """Return True if the name of a URL option suggests a credential, so that it must not be recorded."""
     name = plain_name(option)
     return name not in HARMLESS_OPTIONS and bool(_SECRET_NAME.search(name))
 
 
 def location_of(url: str | StorageURL) -> str:
-    """Return the location for a full URL. A location is returned unchanged.
+    """Return a URL's location: the URL without credentials, and with digests for possibly secret values.
 
-    A URL that is relative to a data directory needs `mosaik.storage.registry.locate_storage`.
+    A location is returned unchanged. A URL that is relative to a data directory needs
+    `mosaik.storage.registry.locate_storage`.
     """
     try:
         parsed = _without_secrets(StorageURL.parse(url) if isinstance(url, str) else url)
@@ -78,12 +79,12 @@ def location_of(url: str | StorageURL) -> str:
 
 
 def shown_location(url: str) -> str:
-    """Return a URL of any form as a remedy names it: masked, and without the credentials."""
+    """Return a URL as the advice in an error message shows it: with no credentials, and secrets masked."""
     return mask_url(location_of(url))
 
 
 def same_location(recorded: str, other: str) -> bool:
-    """Return True if two locations or full URLs differ at most in credentials and tuning."""
+    """Return True if two storage URLs differ at most in credentials and options that only tune the store."""
     try:
         old, new = (StorageURL.parse(location_of(each)) for each in (recorded, other))
     except ConfigError:
@@ -95,7 +96,10 @@ def same_location(recorded: str, other: str) -> bool:
 
 
 def require_unmasked(url: StorageURL) -> None:
-    """Refuse a URL that was copied from an output. It would lead to another store, or create one."""
+    """Raise `ConfigError` if a URL has ``***`` in place of a value, as URLs in mosaik's output do.
+
+    Such a URL would lead to another store, or create one.
+    """
     parts = {f"the option {name!r}": value for name, value in url.query.items()}
     for part, value in {"the user": url.user, "the password": url.password, **parts}.items():
         if _is_masked(value):
@@ -103,9 +107,10 @@ def require_unmasked(url: StorageURL) -> None:
 
 
 def address_of(url: StorageURL) -> str:
-    """Return a URL without its passwords. Unlike a location, it tells the accounts of a server apart.
+    """Return a URL with its passwords masked but its user name kept, so that accounts can be told apart.
 
-    It may hold other secrets. Engine plugins name files by its digest, so its spelling is fixed.
+    The result may hold other secrets. Engine plugins name files after its digest, so its spelling must never
+    change.
     """
     query = {name: MASK if _PASSWORD_NAME.search(name) else it for name, it in url.query.items()}
     text = replace(url, password=url.password and MASK, query=query).text(password=True)
@@ -113,7 +118,10 @@ def address_of(url: StorageURL) -> str:
 
 
 def sharing_key(address: str) -> str:
-    """Return the key under which this process shares the store at an address. It may be shown."""
+    """Return the key under which this process shares an open store among the groups that use it.
+
+    ``address`` comes from `address_of`, and may hold secrets. The key holds none, so it may be shown.
+    """
     masked = mask_url(address)
     if masked == address:
         return address
@@ -147,7 +155,10 @@ def _place(url: StorageURL) -> tuple[str, str, int, str]:
 
 
 def _selection(url: StorageURL) -> dict[str, str]:
-    """Return the options that may select a store. A path has one lock and watermark, and so one store."""
+    """Return the URL's options that may determine which store it names, as opposed to tuning options.
+
+    At a local path, only a few known options count: a path has one lock file, and so one store.
+    """
     options = {plain_name(name): value for name, value in url.query.items()}
     if (url.path and not url.host) or _backend(url) in _BUILT_IN_SERVERS:
         return {name: value for name, value in options.items() if name in _SELECTING_OPTIONS}

@@ -23,7 +23,7 @@ from mosaik.storage.url import StorageURL
 def open_offline(
     where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None
 ) -> Generator[Store]:
-    """Open an existing store for a ``with`` block, unless the engine's own structures are corrupt."""
+    """Open an existing store for a ``with`` block. Raise `CorruptEntry` if its database files are corrupt."""
     require_file_owner(where, data_dir=data_dir)
     examine_storage(where, data_dir=data_dir)
     with closing(open_existing(where, data_dir=data_dir)) as store:

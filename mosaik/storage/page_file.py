@@ -1,15 +1,18 @@
-"""`PageFile`: immutable byte strings in one file, for the rows and idempotency keys that are not in memory.
+"""`PageFile`: a file of immutable byte strings (pages), for state machine data that is not kept in memory.
+
+The pages hold a machine's rows and idempotency keys.
 
 Theory of operation
 -------------------
-`write` returns an *extent*: the position, size and checksum of what it has stored. The caller keeps that,
-and the file holds nothing but the pages. So a write that was lost or misplaced, and a file from an earlier
-time, fail the checksum as a flipped bit does. The checksum of an encrypted page is its authentication tag.
+`write` returns an *extent*: the position, size and checksum of what it has stored. The caller keeps that, and
+the file holds nothing but the pages. So a write that was lost or misplaced, and an outdated file, fail the
+checksum as a flipped bit does. The checksum of an encrypted page is its authentication tag.
 
-A page takes a power of two of blocks, and there is a free list for each such *order*. A larger free range is
-split, but neighbours are joined only by `keep_only` at a start. The file never shrinks.
+The number of blocks that a page takes is a power of two, and there is a free list for each exponent, or
+*order*. A larger free range is split, but neighbours are joined only by `keep_only` at a start. The file
+never shrinks.
 
-The first failed read condemns the whole file. It is a cache, which its owner replaces.
+After the first failed read, the whole file counts as corrupt. It is a cache, which its owner replaces.
 """
 
 import os
@@ -44,7 +47,7 @@ _LONGEST_WAIT: Final = 0.02
 
 
 class _Waits(threading.local):
-    """The seconds that a thread has waited for reads and writes, and then for the interpreter lock."""
+    """The seconds that each thread has spent in reads and writes of pages, including waits for the GIL."""
 
     seconds = 0.0
 
@@ -57,7 +60,7 @@ class UnreadablePage(StorageError):
 
 
 class PageFile:
-    """The file at ``path``, which the first write creates. Any thread may use it.
+    """A file of immutable byte strings, called pages. The first write creates it. Any thread may use it.
 
     Attributes:
         on_fault: Called by each failed read before that raises, in the reader's thread.
@@ -86,16 +89,23 @@ class PageFile:
         return self._end * _BLOCK
 
     def keep(self, extent: bytes) -> None:
-        """Add an extent to the extents that the next call of `keep_only` keeps."""
+        """Mark a stored page as in use, so that the next call of `keep_only` does not free its space.
+
+        ``extent`` is the page's position, size and checksum, as `write` returned them.
+        """
         self._kept.append(extent)
 
     @property
     def exists(self) -> bool:
-        """True once a write has been attempted, or `keep_only` has found pages."""
+        """True once a write has been attempted, or `keep_only` has opened an existing file with pages."""
         return bool(self._end)
 
     def keep_only(self, extents: Iterable[bytes]) -> None:
-        """Open an existing file, in which all but these distinct extents are free. Call it first."""
+        """Open an existing file, and treat all space as free except that of the pages still in use.
+
+        ``extents`` identifies those pages, by the values that `write` returned, without duplicates. Pages
+        that were passed to `keep` also stay. Call this before any read or write.
+        """
         for block, size in map(_POSITION.unpack_from, sorted([*extents, *self._kept])):
             self._free_range(self._end, block)
             self._end = block + (1 << _order_of(size))
@@ -104,7 +114,10 @@ class PageFile:
             self._open(os.O_RDWR)
 
     def write(self, page: bytes) -> bytes:
-        """Store a page, and return its extent. Raise `OSError` if the disk refuses it."""
+        """Store a page, and return its extent: the encoded position, size and checksum that `read` needs.
+
+        Raise `OSError` if the disk refuses the write.
+        """
         if not self._is_writable:
             raise OSError(EBADF, "the page file is no longer in use")
         data = page if self._key is None else self._key.encrypt(page, _CONTEXT)
@@ -120,7 +133,7 @@ class PageFile:
         return extent
 
     def read(self, extent: bytes) -> bytes:
-        """Return the page for which `write` has returned an extent, or raise `UnreadablePage`."""
+        """Return a page, given the ``extent`` that `write` returned for it, or raise `UnreadablePage`."""
         block, size = _POSITION.unpack_from(extent)
         started = perf_counter()
         try:
@@ -135,7 +148,10 @@ class PageFile:
         return page
 
     def free(self, extent: bytes) -> None:
-        """Let a later page overwrite this extent. This method takes no lock, so a finalizer may call it."""
+        """Release the space of a page for later writes, given the ``extent`` that `write` returned for it.
+
+        This method takes no lock, so a finalizer may call it.
+        """
         block, size = _POSITION.unpack_from(extent)
         self._free[_order_of(size)].append(block)
 
@@ -150,12 +166,15 @@ class PageFile:
         self.on_fault = lambda: None
 
     def truncate(self) -> None:
-        """Give back the room of a retired file. Deleting it does not, while a traceback keeps it open."""
+        """Empty the file to free its disk space, after `retire` has ended its use.
+
+        Deleting the file frees nothing while it is open, and a traceback may keep it open.
+        """
         if self._descriptor >= 0:
             os.ftruncate(self._descriptor, 0)
 
     def error(self) -> UnreadablePage:
-        """Return the error for the `fault`."""
+        """Return the exception that reports the failed read which `fault` describes."""
         message = f"the page file {self.path} is corrupt: {self.fault}"
         remedy = "The node rebuilds it. If this recurs, check the disk"
         return UnreadablePage(f"{message}. {remedy}", is_transient=True)
@@ -212,7 +231,7 @@ class PageFile:
 
 
 def room_of(extent: bytes) -> int:
-    """Return the bytes of the file that a page takes."""
+    """Return the bytes that a page occupies in its file, given the ``extent`` from `PageFile.write`."""
     return _BLOCK << _order_of(_POSITION.unpack_from(extent)[1])
 
 

@@ -100,7 +100,7 @@ def open_storage(
         StorageLocked: Another process or node has the store open.
         StorageMismatch: The store belongs to another node. Or a newer version of mosaik wrote the
             store.
-        CorruptEntry: The store is corrupt, or contradicts its watermark.
+        CorruptEntry: The store is corrupt, or has lost data that it had acknowledged.
     """
     if len(peer) != DIGEST_SIZE:
         raise ConfigError(f"a node's id has {DIGEST_SIZE} bytes, not {len(peer)}")
@@ -124,9 +124,10 @@ def probe_storage(
 
 
 def locate_storage(where: str | StorageURL, *, data_dir: Path | None) -> str:
-    """Return the location that the manifest records for a store. Blocks, but contacts no server.
+    """Return a store's URL as the node's data directory records it: absolute, and without credentials.
 
-    The URL of a built-in server backend must name the store.
+    This blocks, but contacts no server. The URL of a built-in server backend must therefore include the
+    store's name.
     """
     plugin, url, _ = _resolve_backend(where)
     if plugin.remote or url.host:
@@ -199,19 +200,19 @@ def _absolute(data_dir: str | os.PathLike[str] | None) -> Path | None:
 
 
 def instance_for(where: str, data_dir: Path | None) -> Storage[Any] | AsyncStorage[Any] | None:
-    """Construct the application's store that a URL names. Return None for any other kind of backend."""
+    """Construct the custom `Storage` that a URL names. Return None if it names another kind of backend."""
     plugin, url, options = _resolve_backend(where)
     return plugin.instance(url, options, data_dir) if isinstance(plugin, ClassPlugin) else None
 
 
 def builtin_for(where: str, data_dir: Path | None) -> Storage[Any] | None:
-    """Construct the built-in store with files that a URL names. Return None for any other backend."""
+    """Construct the built-in SQLite, LMDB or RocksDB store that a URL names. Return None for any other."""
     plugin, url, _ = _resolve_backend(where)
     return plugin.instance(url, data_dir) if isinstance(plugin, BuiltinPlugin) else None
 
 
 def _resolve_backend(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.Struct]:
-    """Like `_resolve`, but for the backend below all wrappers."""
+    """Return the plugin, URL and options of the innermost backend, as ``lmdb`` in ``wrapper+lmdb://``."""
     plugin, url, options = _resolve(where)
     return _resolve_backend(url) if plugin.wraps else (plugin, url, options)
 
@@ -244,7 +245,7 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
 
 
 def normal_url(where: str | StorageURL) -> StorageURL:
-    """Parse a URL, and give that of a built-in server backend its normal spelling."""
+    """Parse a storage URL. If it names a built-in database server backend, normalize its spelling."""
     url = StorageURL.parse(where) if isinstance(where, str) else where
     scheme, _, wrapped = url.scheme.partition("+")
     # A package that registers a name such as "postgres" keeps its stores.
@@ -257,7 +258,7 @@ def normal_url(where: str | StorageURL) -> StorageURL:
 
 
 def load_plugin(scheme: str) -> Plugin[Any]:
-    """Return the plugin of a single scheme.
+    """Return the plugin that is registered for a URL scheme, which must not contain a plus sign.
 
     Scanning the installed packages takes several milliseconds, which is longer than opening most
     stores. The result is therefore cached until ``sys.path`` changes.

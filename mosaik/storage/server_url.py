@@ -55,7 +55,7 @@ _SETTING: Final = re.compile(r"(?:-c\s*|--)([\w.-]+)=((?:\\.|\S)*)")
 
 
 class SQLAlchemyEngine(Protocol):
-    """A ``sqlalchemy.Engine``. This type is also checked where SQLAlchemy is not installed."""
+    """A protocol that matches ``sqlalchemy.Engine``, so that type checks work without SQLAlchemy."""
 
     def raw_connection(self) -> Any:
         """Return a connection of the driver."""
@@ -63,13 +63,13 @@ class SQLAlchemyEngine(Protocol):
 
 
 class EngineURL(StorageURL, frozen=True, kw_only=True):
-    """The URL of a store whose connections the application's engine makes."""
+    """A storage URL that also carries the application's SQLAlchemy engine, which makes the connections."""
 
     engine: Engine
 
 
 def engine_url(candidate: object) -> EngineURL | None:
-    """Return the URL of an SQLAlchemy engine's store, or None if this is no engine."""
+    """Return the storage URL for an SQLAlchemy engine, or None if ``candidate`` is not such an engine."""
     sqlalchemy = sys.modules.get("sqlalchemy")
     engine: Any = getattr(candidate, "sync_engine", candidate)
     if sqlalchemy is None or not isinstance(engine, sqlalchemy.Engine):
@@ -103,7 +103,10 @@ def engine_url(candidate: object) -> EngineURL | None:
 
 
 def normalize(url: StorageURL) -> StorageURL:
-    """Return a server's URL in its backend's spelling. A driver's name in the scheme is dropped."""
+    """Return a database server's URL in mosaik's one standard spelling.
+
+    A driver's name in the scheme, as in ``postgresql+psycopg``, is dropped.
+    """
     scheme = SERVERS[url.scheme.partition("+")[0]]
     query: dict[str, str] = {}
     for given, value in url.query.items():
@@ -160,7 +163,7 @@ def _encode_host(host: str) -> str:
 
 
 def _with_hosts(url: StorageURL, host_option: str, port_option: str) -> StorageURL:
-    """Move the options ``host`` and ``port``, which may be lists, in front of the path."""
+    """Return the URL with its host part set from the options ``host`` and ``port``, which may be lists."""
     hosts = [*map(_split_host, host_option.split(","))] if host_option else hosts_of(url)
     ports = port_option.split(",") if "," in port_option else [port_option] * len(hosts)
     if len(ports) != len(hosts) or not all(re.fullmatch(r"[0-9]{0,5}", port) for port in ports):

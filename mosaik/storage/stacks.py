@@ -40,7 +40,10 @@ class Line(NamedTuple):
 
 
 def format_stack(lines: Iterable[Line]) -> str:
-    """Return the foreign lines, each after a line break, or an empty string if there is none."""
+    """Format the frames that belong neither to mosaik nor to the standard library, one per line.
+
+    Each line begins with a line break. The result is empty if there is no such frame.
+    """
     shown = [each for each in lines if each.is_foreign][:_MAX_LINES]
     return "".join(f"\n  at {each.file}:{each.number} in {each.function}" for each in shown)
 
@@ -51,13 +54,20 @@ def lines_of(error: BaseException) -> list[Line]:
 
 
 def origin_of(error: BaseException) -> str:
-    """Return `` at FILE:LINE`` for the outermost foreign line that raised, or an empty string."""
+    """Return `` at FILE:LINE`` for the traceback's first frame outside mosaik and the standard library.
+
+    Return an empty string if there is no such frame.
+    """
     line = next((each for each in lines_of(error) if each.is_foreign), None)
     return f" at {line.file}:{line.number}" if line else ""
 
 
 def with_origin(error: BaseException) -> str:
-    """Return an exception's text, with its URLs masked. For foreign code, add its class and the line."""
+    """Return an exception's message, with the secrets in its URLs masked.
+
+    If the traceback passes through code outside mosaik and the standard library, add the exception's class,
+    and the file and line of that code.
+    """
     name = type(error).__name__
     text = mask_urls_in(str(error))
     if origin := origin_of(error):
@@ -66,13 +76,13 @@ def with_origin(error: BaseException) -> str:
 
 
 def storage_frames() -> dict[int, list[FrameType]]:
-    """Return the frames of each thread by its id, from its outermost call of `mosaik.storage` inwards."""
+    """Return each thread's stack by thread id, from its outermost frame in `mosaik.storage` inwards."""
     tops = sys._current_frames  # pyright: ignore[reportPrivateUsage]
     return {thread: _from_storage_inwards(top) for thread, top in tops().items()}
 
 
 def running_calls() -> str:
-    """Return the stacks of this process's unfinished calls of stores, as `format_stack` does."""
+    """Return the formatted stacks of all unfinished calls into stores, to show where one hangs."""
     awaiting = [_awaiting_frames(task.get_coro()) for task in store_tasks.copy()]
     stacks = [
         format_stack(_line(frame, frame.f_lineno) for frame in frames)

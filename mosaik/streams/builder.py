@@ -1,4 +1,7 @@
-"""The builders of producers and consumers. Each step returns a new builder, and leaves its own unchanged."""
+"""The builders that configure a stream's producer or consumer.
+
+Each method returns a new builder, and leaves the original unchanged.
+"""
 
 import inspect
 from collections.abc import Callable
@@ -22,32 +25,35 @@ T = TypeVar("T")
 
 
 class StreamBuilder:
-    """The steps that both builders offer."""
+    """The configuration methods that `ProducerBuilder` and `ConsumerBuilder` share."""
 
     def __init__(self, node: StreamNode, settings: Settings) -> None:
         self._node, self._settings = node, settings
 
     def require(self, predicate: Callable[[PeerEntry], bool]) -> Self:
-        """Keep channels only to peers whose entry ``predicate`` accepts. All predicates must hold.
+        """Connect only to the nodes for which ``predicate`` returns True. All predicates must hold.
 
-        It is called on the event loop when an entry changes, and about once per second and channel.
-        A peer chooses its own name and tags; only its id and its tickets are verified.
+        The predicate receives a `PeerEntry`, the description that a node publishes of itself. It is called on
+        the event loop when an entry changes, and about once per second for each connection. A node chooses
+        its own name and tags; only its id and its tickets (its credentials) are verified.
         """
         return self._with(predicates=(*self._settings.predicates, predicate))
 
     def require_ticket(self, validator: TicketValidator) -> Self:
-        """Keep channels only to peers with a ticket that ``validator`` accepts. All validators must.
+        """Connect only to nodes that have a ticket, a credential, which ``validator`` accepts.
 
-        A channel closes when the ticket expires, is withdrawn or loses its issuer's key. It stays open
-        if the peer publishes a new ticket in time.
+        If this is called several times, a node must satisfy every validator. A connection closes when the
+        ticket expires or is withdrawn, or when its issuer's key is no longer accepted. It stays open if the
+        node publishes a new ticket in time.
         """
         check_validator(validator)
         return self._with(validators=(*self._settings.validators, validator))
 
     def online_when(self, condition: Callable[[Subscribed], Subscribed]) -> Self:
-        """Set when the handle is online, as in ``online_when(lambda it: it.minimum_of(2))``.
+        """Set the condition on connected peers under which this producer or consumer counts as online.
 
-        By default a producer needs one consumer, and a consumer is always online.
+        An example is ``online_when(lambda it: it.minimum_of(2))``. A producer's ``send`` waits while it is
+        offline. By default a producer needs one consumer, and a consumer is always online.
         """
         return self._with(online_when=condition)
 
@@ -78,7 +84,7 @@ class ProducerBuilder(StreamBuilder, Generic[T]):
         return self._with(max_channels=_positive(count))
 
     def with_backpressure(self) -> Self:
-        """Make ``send`` wait for the slowest connected consumer, instead of leaving it a gap."""
+        """Make ``send`` wait when the buffer is full, so that a slow connected consumer misses no items."""
         return self._with(has_backpressure=True)
 
     def build(self) -> Producer[T]:
@@ -100,11 +106,11 @@ class ConsumerBuilder(StreamBuilder, Generic[T]):
         return self._with(max_channels=_positive(count))
 
     def on_gap(self, callback: Callable[[Gap], object]) -> Self:
-        """Call a function with each gap, instead of logging a warning.
+        """Call ``callback`` with a `Gap` whenever the consumer misses items, instead of logging a warning.
 
-        ``recv`` calls the function after the producer's last item before the gap, and before that
-        producer's next item. If the function raises an exception, ``recv`` raises it too, and the consumer
-        remains usable.
+        ``recv`` calls the function after the producer's last item before the gap, and before that producer's
+        next item. If the function raises an exception, ``recv`` raises it too, and the consumer remains
+        usable.
         """
         if inspect.iscoroutinefunction(callback):
             raise ConfigError("on_gap takes a plain function, which may set an event or raise")

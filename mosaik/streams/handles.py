@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class StreamHandle:
-    """The members that `Producer` and `Consumer` share."""
+    """The methods and properties that `Producer` and `Consumer` share."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
@@ -35,15 +35,18 @@ class StreamHandle:
 
     @property
     def is_online(self) -> bool:
-        """True if the condition of ``online_when`` holds."""
+        """True if enough peers are connected, as the builder's ``online_when`` defines it.
+
+        By default a producer needs one consumer, and a consumer is always online.
+        """
         return self._endpoint.is_online
 
     def when(self) -> StreamWhen:
-        """Return the conditions that can be awaited."""
+        """Return the conditions that can be awaited, as in ``await producer.when().subscribed()``."""
         return StreamWhen(Subscribed(self._endpoint.peers), self._endpoint.online)
 
     def stats(self) -> StreamStats:
-        """Return the totals, and the statistics of each channel."""
+        """Return the counts of items, bytes and errors, in total and for the connection to each peer."""
         return self._endpoint.stats()
 
     async def __aenter__(self) -> Self:
@@ -57,7 +60,10 @@ class StreamHandle:
 
 
 def _close_soon(endpoint: Endpoint, pid: int) -> None:
-    """Close the endpoint of a dropped handle. The garbage collector may call this on any thread."""
+    """Schedule the closing of a producer or consumer that the application no longer references.
+
+    The garbage collector may call this on any thread.
+    """
 
     def close() -> None:
         if not endpoint.is_closed:
@@ -122,14 +128,14 @@ class Producer(StreamHandle, Generic[T]):
         await self._publisher.flush()
 
     async def close(self, timeout: Seconds = CLOSE_TIMEOUT) -> None:
-        """Withdraw the stream, `flush` for at most ``timeout`` seconds, and close the channels.
+        """Stop offering the stream, `flush` for at most ``timeout`` seconds, and disconnect the consumers.
 
-        A consumer sees the items that it has not received by then as a final gap.
+        Each consumer is told, by a final `Gap`, of the items that it has not received by then.
         """
         await self._publisher.close(seconds("timeout", timeout))
 
     def consumers(self) -> tuple[ChannelStats, ...]:
-        """Return the statistics of the channel to each consumer."""
+        """Return the statistics of the connection to each consumer."""
         return self.stats().channels
 
 
@@ -151,8 +157,8 @@ class Consumer(StreamHandle, Generic[T]):
 
         Raises:
             StreamClosed: The consumer is closed.
-            CodecError: The item type of every known producer differs by more than its `Since` marks.
-                The consumer keeps trying.
+            CodecError: Every known producer has an incompatible item type. Types may differ only by additions
+                that are annotated with `Since`. The consumer keeps trying.
         """
         if not self._ready or monotonic() > self._yield_at:
             await self._fill()
@@ -170,7 +176,7 @@ class Consumer(StreamHandle, Generic[T]):
         return self._ready.popleft() if self._ready else None
 
     async def _fill(self) -> None:
-        """Return once an item is ready, and let the event loop run if that is due."""
+        """Wait until a decoded item is ready. Yield to the event loop if the reader has run for too long."""
         subscriber = self._subscriber
         require_loop(subscriber.node.loop, self)
         while True:
@@ -189,11 +195,11 @@ class Consumer(StreamHandle, Generic[T]):
                 return
 
     async def close(self) -> None:
-        """Close the channels, and discard the items that were not taken."""
+        """Disconnect from all producers, and discard the items that the application has not read."""
         await self._subscriber.close()
 
     def producers(self) -> tuple[ChannelStats, ...]:
-        """Return the statistics of the channel from each producer, connected or not."""
+        """Return the statistics of the connection to each producer, even if it is down at the moment."""
         return self.stats().channels
 
     def __aiter__(self) -> Self:

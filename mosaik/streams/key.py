@@ -1,7 +1,8 @@
-"""What a stream's key protects: the announcement in a producer's entry, and both ends of a channel.
+"""How a stream's key hides the stream's name from other nodes, and authenticates both ends of a connection.
 
-An announcement is the stream's name, padded and encrypted with AES-SIV (RFC 5297). That is deterministic,
-so a consumer can compute what to look for. The producer's id is associated data. A peer without the key
+A producer's node publishes an *announcement* in its entry, the description of itself that all peers receive.
+An announcement is the stream's name, padded and encrypted with AES-SIV (RFC 5297). That is deterministic, so
+a consumer can compute what to look for. The producer's id is associated data. A peer without the key
 therefore cannot read the name, or copy an announcement into its own entry.
 
 A public stream works in the same way, with a key that every node of the network can compute.
@@ -21,7 +22,10 @@ from mosaik.replica.identity.key import GroupKey
 
 
 class StreamKey:
-    """The secrets that streams derive from a group key, or from None if they are public."""
+    """The secrets that encrypt a stream's name and authenticate its producers and consumers.
+
+    They are derived from a group key. For a public stream, ``key`` is None and every node can derive them.
+    """
 
     def __init__(self, key: GroupKey | None, network: Digest) -> None:
         if not isinstance(key, GroupKey | None):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
@@ -48,7 +52,11 @@ class StreamKey:
         return sorted(names)
 
     def proof(self, name: str, binding: bytes, *, by_producer: bool) -> bytes:
-        """Prove knowledge of the key. The channel binding prevents replay, and the role reflection."""
+        """Return an HMAC which proves to the other end of a connection that this node has the stream's key.
+
+        ``binding`` identifies the connection, so the proof cannot be replayed on another. ``by_producer``
+        names the sender's role, so the other end cannot send the same proof back.
+        """
         return hmac.digest(
             self._proof_key, bytes([by_producer]) + binding + name.encode(), "sha256"
         )

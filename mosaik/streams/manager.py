@@ -33,10 +33,10 @@ _quiet: Final = RateLimitedLog(log)
 
 
 class Streams:
-    """The streams of a node. `Network.streams` returns it.
+    """Creates a node's stream producers and consumers. `Network.streams` returns it.
 
-    A stream is identified by its name and its key. A private stream also requires the tickets that the
-    node's configuration requires for groups.
+    A stream is identified by its name and its key. If the node's configuration requires tickets (credentials)
+    from the members of groups, a stream with a key requires the same tickets from its peers.
     """
 
     def __init__(
@@ -80,11 +80,13 @@ class Streams:
     ) -> Consumer[T]:
         """Return a new consumer with the default settings. The arguments are those of `produce`.
 
-        If a producer has already sent items, the consumer gets that producer's items from the moment at
-        which they connect. Otherwise the consumer starts with the producer's first item. A producer's type
-        may differ from ``of`` by additions that are marked with `Since`. An item that uses an addition
-        which ``of`` lacks becomes a gap. Producers whose type differs otherwise refuse the consumer, unless
-        ``of`` is `object`, which yields plain lists and dicts.
+        If a producer has already sent items, the consumer gets that producer's items from the moment at which
+        they connect. Otherwise the consumer starts with the producer's first item.
+
+        A producer's type may differ from ``of`` by additions, such as new fields, that are annotated with
+        `Since`. An item that uses an addition which ``of`` lacks is skipped and reported as a `Gap`.
+        Producers whose type differs otherwise refuse the consumer, unless ``of`` is `object`, which yields
+        plain lists and dicts.
         """
         return self.consumer(of, name=name, key=key, public=public).build()
 
@@ -120,11 +122,14 @@ class Streams:
         return tuple(each.stats() for each in self._node.endpoints)
 
     def validators(self) -> list[TicketValidator]:
-        """Return the validators of the open producers and consumers. Discovery keeps their tickets."""
+        """Return the validators with which the open producers and consumers check their peers' credentials.
+
+        Peer discovery keeps the credentials (tickets) that these validators need.
+        """
         return [it for each in self._node.endpoints for it in each.settings.validators]
 
     def accept(self, link: Link) -> None:
-        """Take over an incoming link. `Network` calls this."""
+        """Serve an incoming connection from a consumer in a new task. `Network` calls this."""
         link.limit_frames(wire.SUBSCRIBE.limit)
         task = self._node.spawn(self._serve(link))
         task.add_done_callback(lambda _: link.close(CloseReason.GRACEFUL_SHUTDOWN, "it shut down"))

@@ -1,15 +1,16 @@
-"""The producer's side of a stream.
+"""The producer's side of a stream: it batches and buffers the items, and sends them to each consumer.
 
 Theory of operation
 -------------------
-`send` encodes an item and adds it to the open batch. The batch is sealed at the end of the turn of the event
-loop, or when it is full. It becomes one frame, which all channels share.
+`send` encodes an item and adds it to the open batch. The batch is closed at the end of the turn of the event
+loop, or when it is full. It becomes one *frame*, an encoded message that all channels share. A *channel* is
+the connection to one consumer.
 
-The frames are kept in one ring, which is bounded in items and bytes. A channel is only a position in that
-ring, and the credit that its consumer has granted. So a slow consumer costs no memory and delays no other.
-When the ring drops a frame that a channel has not sent, the position jumps, and the consumer computes the
-gap from the items' numbers. Frames stay in the ring after they were sent, so a consumer that reconnects
-continues where it was.
+The frames are kept in one ring buffer, which is bounded in items and bytes. A channel is only a position in
+that ring, and its *credit*: the items and bytes for which its consumer has reported room. So a slow consumer
+costs no memory and delays no other. When the ring drops a frame that a channel has not sent, the position
+jumps, and the consumer computes the gap from the items' numbers. Frames stay in the ring after they were
+sent, so a consumer that reconnects continues where it was.
 
 A channel may have an older version of the item type; see `mosaik.streams.versions`. When such a channel
 reaches a frame, the frame is split in the ring into runs of items that need the same version. The channel
@@ -66,7 +67,7 @@ class _Frame(NamedTuple):
 
 
 class Publisher(Endpoint):
-    """The state behind a `Producer`."""
+    """The implementation behind a `Producer`: its buffer of items, and its connections to consumers."""
 
     role = "producer"
 
@@ -146,7 +147,12 @@ class Publisher(Endpoint):
         return frame
 
     def split_by_version(self, first: int) -> None:
-        """Turn a frame's first items into one frame for each run that needs the same version."""
+        """Split a buffered batch, so that a consumer with an older item type can skip the newer items.
+
+        ``first`` is the number of the batch's first item. Consecutive items that need the same version of the
+        type become one batch. One call examines at most `_SPLIT_PER_TURN` items, and leaves the rest in one
+        batch.
+        """
         frame = self.ring[first]
         self._ring_size -= frame.size
         _, parts = split_encoded(frame.encoded[-frame.size :])  # The items end the message.
@@ -157,7 +163,10 @@ class Publisher(Endpoint):
             self._store(first, rest)
 
     def reserve(self, size: int) -> bool:
-        """Count bytes that a channel is about to send. Return False if they must wait for the next turn."""
+        """Count ``size`` bytes against the amount that may be sent in one iteration of the event loop.
+
+        Return False if that amount is used up, so that the bytes must wait for the next iteration.
+        """
         if self._sent_in_turn >= _BYTES_PER_TURN:
             return False
         if not self._sent_in_turn:
@@ -173,7 +182,7 @@ class Publisher(Endpoint):
             self.trim()
 
     def trim(self) -> None:
-        """Drop the frames beyond the buffer's limits, and wake the senders and flushers."""
+        """Drop the oldest batches beyond the buffer's limits, and wake waiting `send` and `flush` calls."""
         settings, keep_from = self.settings, self.head
         if settings.has_backpressure:
             keep_from = min((each.position for each in self._outlets), default=keep_from)
@@ -232,7 +241,10 @@ class Publisher(Endpoint):
         return incarnation if has_existed else b""
 
     async def serve(self, link: Link, request: wire.Subscribe) -> None:
-        """Check a request and serve its channel. Raise an error if the key or the entry is invalid."""
+        """Check a consumer's request to subscribe, and send it items until the connection ends.
+
+        Raise an error if the consumer lacks the stream's key, or sends an invalid description of its node.
+        """
         name, key = self.settings.name, self.settings.key
         if not hmac.compare_digest(request.proof, key.proof(name, link.binding, by_producer=False)):
             self.errors += 1
@@ -267,7 +279,10 @@ class Publisher(Endpoint):
                 self.trim()
 
     async def _connects_with_another_shape(self, outlet: Channel, error: MosaikError) -> bool:
-        """Return True if a consumer was refused for its shape, and has a channel soon afterwards."""
+        """Return True if a consumer was refused for its item type, but connects within the next second.
+
+        A consumer offers one version of its type per connection, so such a refusal is not an error.
+        """
         if outlet in self._outlets or close_reason(error)[0] != CloseReason.SCHEMA_MISMATCH:
             return False
         await asyncio.sleep(_NEXT_OFFER)
@@ -297,7 +312,7 @@ class Publisher(Endpoint):
 
 
 class _Outlet(Channel):
-    """The channel to one consumer."""
+    """The producer's end of the connection to one consumer."""
 
     def __init__(self, publisher: Publisher, entry: PeerEntry, credit: wire.Credit) -> None:
         super().__init__(publisher, entry)
@@ -332,7 +347,7 @@ class _Outlet(Channel):
         self._publisher.trim()
 
     def send_frames(self) -> None:
-        """Send the frames that the consumer has credit for."""
+        """Send the next buffered batches, as far as the consumer has reported room for them."""
         publisher, link = self._publisher, self.link
         # The backlog bounds the memory if a consumer grants credit and does not read.
         if link is None or link.closed or link.backlog > 2 * wire.MAX_CREDIT:

@@ -12,7 +12,7 @@ from mosaik.tickets.validator import TicketValidator
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """See `ProducerBuilder` and `ConsumerBuilder` for the meaning of each."""
+    """The options of one producer or consumer. `ProducerBuilder` and `ConsumerBuilder` explain each."""
 
     of: Any
     name: str

@@ -1,4 +1,6 @@
-"""The versions of an item type, which its `Since` marks define as they do for a command.
+"""Lets a producer and a consumer use different versions of a stream's item type.
+
+As for a command, a `Since` annotation says in which version a field or a union member was added.
 
 Theory of operation
 -------------------
@@ -34,7 +36,7 @@ def mismatch(of: Any) -> LinkClosed:
 
 
 def shapes_of(of: Any) -> dict[bytes, int]:
-    """Return the versions of a type by their shapes, newest first."""
+    """Return a dict from the hash of each version's schema to the version number, newest version first."""
     shapes: dict[bytes, int] = {}
     for version in reversed(versions_of(of)):
         shapes.setdefault(bytes(Digest.hash(describe_shape(of, version).encode())), version)

@@ -1,4 +1,4 @@
-"""Awaitable conditions on the channels of a producer or consumer."""
+"""Awaitable conditions on the peers that are connected to a stream's producer or consumer."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ class Subscribed:
     _is_negated: bool = False
 
     def minimum_of(self, count: int) -> Subscribed:
-        """Require this many channels instead of one."""
+        """Return the same condition, but for at least ``count`` connected peers instead of one."""
         return replace(self, _minimum=count)
 
     def with_predicate(self, predicate: Predicate) -> Subscribed:
-        """Count only peers whose entry ``predicate`` accepts."""
+        """Return a condition that counts only the peers for whose `PeerEntry` ``predicate`` returns True."""
         return replace(self, _predicates=(*self._predicates, predicate))
 
     def unmet(self) -> Subscribed:
@@ -64,17 +64,20 @@ class StreamWhen:
         self._subscribed, self._online = subscribed, online
 
     def online(self) -> Subscribed:
-        """Wait until the condition of ``online_when`` holds."""
+        """Wait until enough peers are connected, as the builder's ``online_when`` defines it.
+
+        By default a producer needs one consumer, and a consumer is always online.
+        """
         return self._online
 
     def offline(self) -> Subscribed:
-        """Wait until the condition of ``online_when`` does not hold."""
+        """Wait until the condition of `online` no longer holds, as when a producer loses its consumers."""
         return self._online.unmet()
 
     def subscribed(self) -> Subscribed:
-        """Wait until a channel is connected. Refine it, as in ``subscribed().minimum_of(2)``."""
+        """Wait until a peer is connected. Refine the condition as in ``subscribed().minimum_of(2)``."""
         return self._subscribed
 
     def unsubscribed(self) -> Subscribed:
-        """Wait until no channel is connected."""
+        """Wait until no peer is connected."""
         return self._subscribed.unmet()

@@ -1,11 +1,11 @@
-"""The messages of a channel.
+"""The messages that a stream's producer and one of its consumers exchange on their connection, or channel.
 
 The consumer dials and sends `Subscribe`. The producer answers with `Accept`, or closes the link with the
 reason. Then the producer sends `ItemBatch` and `Progress`, and the consumer sends `Credit`.
 
-A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid
-within one *incarnation*: a random id that each new producer chooses. The shape of the producer's whole item
-type follows the random bytes, except in mosaik 0.14, which only compares incarnations.
+A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid within
+one *incarnation*: a random id that each new producer chooses. The digest of the producer's whole item type
+follows the random bytes, except in mosaik 0.14, which only compares incarnations.
 """
 
 from typing import Annotated, Final
@@ -38,7 +38,10 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class Credit(_Message, frozen=True):
-    """The consumer has received everything before ``position``, and has room for this much more."""
+    """The consumer's permission for the producer to send ``items`` more items and ``size`` more bytes.
+
+    It also confirms that the consumer has received everything before the item number ``position``.
+    """
 
     position: _Count
     items: _Count
@@ -46,7 +49,11 @@ class Credit(_Message, frozen=True):
 
 
 class Subscribe(_Message, frozen=True):
-    """A request for a stream. ``incarnation`` is empty on the consumer's first channel to the node."""
+    """The consumer's first message, which asks for a stream's items.
+
+    ``incarnation`` is the random id of the producer that the consumer last read from on this node, so that it
+    can resume. It is empty on the first connection.
+    """
 
     announcement: _Token
     proof: _Token
@@ -61,10 +68,12 @@ class Subscribe(_Message, frozen=True):
 
 
 class Accept(_Message, frozen=True):
-    """The producer's proof, and the position at which the channel starts.
+    """The producer's answer that accepts a consumer's `Subscribe`.
 
-    ``previous`` is the incarnation of the node's previous producer of the stream, if the consumer existed
-    when that one closed. A consumer whose last producer was another has missed at least one.
+    ``proof`` shows that the producer has the stream's key, ``incarnation`` is the producer's random id, and
+    ``position`` is the number of the first item to be sent. ``previous`` is the id of the node's previous
+    producer of the stream, if the consumer existed when that one closed. If the consumer last read from
+    another id, it has missed at least one producer.
     """
 
     proof: _Token
@@ -74,7 +83,11 @@ class Accept(_Message, frozen=True):
 
 
 class ItemBatch(_Message, frozen=True, tag=0):
-    """Consecutive items, as one MessagePack array. If ``first`` is beyond the position, there is a gap."""
+    """Consecutive items from the producer, as one MessagePack array.
+
+    ``first`` is the number of the first item. If it is higher than the consumer expects, the consumer has
+    missed the items in between.
+    """
 
     first: _Count
     count: Annotated[int, Meta(ge=1, le=BATCH_ITEMS)]
@@ -82,7 +95,11 @@ class ItemBatch(_Message, frozen=True, tag=0):
 
 
 class Progress(_Message, frozen=True, tag=1):
-    """The channel's position and the producer's. It is the heartbeat, and asks for a `Credit`."""
+    """The producer's heartbeat, which the consumer answers with a `Credit`.
+
+    ``position`` is the number of the next item for this consumer, and ``head`` is the number of items that
+    the producer has produced. ``is_last`` says that the producer is closing.
+    """
 
     position: _Count
     head: _Count

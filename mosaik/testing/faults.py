@@ -1,9 +1,9 @@
 """Disk faults that a test turns on and off while a node runs.
 
-Put `switched+` before the URL of any store, as in `switched+lmdb:///data`, and call `write_faults`.
-The wrapper sits between the store and its `Engine`. The store above it is the real one, so it reacts
-to an injected fault as it does to a real one. Like a bad disk, the wrapper affects every user of the
-store in its process, until the store is closed.
+Put `switched+` before the URL of any store, as in `switched+lmdb:///data`, and call `write_faults`. The
+wrapper sits between the store and its `Engine`. The store above it is the real one, so it reacts to an
+injected fault as it does to a real one. Like a bad disk, the wrapper affects every user of the store in its
+process, until the store is closed.
 
 The test writes the requested faults to `FAULTS_FILE` in the node's data directory, and the store reads
 that file before each commit. The store counts the syncs it has failed in `FAILED_SYNCS_FILE`. Each file
@@ -84,7 +84,10 @@ def _write_atomically(path: Path, content: bytes) -> None:
 
 
 class _SwitchedEngine:
-    """An `Engine` that delegates to another, which it closes, and injects the faults of a data directory."""
+    """Wraps a store's `Engine`, and injects the faults that a test has written to the data directory.
+
+    Closing the wrapper closes the wrapped engine.
+    """
 
     def __init__(self, inner: Engine, data_dir: Path) -> None:
         self._inner: Final = inner

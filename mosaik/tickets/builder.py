@@ -1,4 +1,4 @@
-"""Issuing the tickets that a `Jwt` validator accepts."""
+"""Issue *tickets*: the JSON Web Tokens with which a node joins a group that has a `Jwt` validator."""
 
 from __future__ import annotations
 
@@ -69,7 +69,11 @@ class JwtTicketBuilder:
         return self._with_text("iss", issuer)
 
     def subject(self, subject: str) -> JwtTicketBuilder:
-        """Set the `sub` claim, which defaults to the peer's id. See `Jwt.require_subject` for the risk."""
+        """Set the `sub` claim, which defaults to the peer's id.
+
+        A ticket with another subject is not tied to one peer, so any peer can copy it; see
+        `Jwt.require_subject`.
+        """
         return self._with_text("sub", subject)
 
     def audience(self, audience: str) -> JwtTicketBuilder:

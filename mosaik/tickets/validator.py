@@ -1,4 +1,6 @@
-"""The validator interface, and validation of all tickets in a peer's entry.
+"""The interface of the validators that check *tickets*, the credentials by which a group admits a node.
+
+A peer publishes its tickets in its *entry*, the signed description of itself that it gossips.
 
 Validation is a pure function of the validator, the entry and the time, so it can be repeated
 whenever one of them changes. The result says when to repeat it at the latest: at the returned
@@ -27,7 +29,7 @@ _MAX_REASON_LENGTH: Final = 200
 
 @runtime_checkable
 class TicketValidator(Protocol):
-    """A validator for the tickets of one class.
+    """A validator for one kind of ticket: the tickets whose `Ticket.class_` equals its `class_`.
 
     Any object with these three members is a validator. It is called on the event loop for every
     change of a peer's entry, so it must be fast, non-blocking and deterministic.
@@ -37,12 +39,15 @@ class TicketValidator(Protocol):
 
     @property
     def class_(self) -> Digest | Callable[[], Digest]:
-        """The class of tickets that this validator checks."""
+        """The id of the kind of ticket that this validator checks. It is compared with `Ticket.class_`."""
         ...
 
     @property
     def signature(self) -> Digest | Callable[[], Digest]:
-        """A hash of the validator's rules, equal for equivalent validators. It enters the group id."""
+        """A hash of the validator's rules, which is equal for equivalent validators.
+
+        It is part of the group id, so nodes with different rules do not join the same group.
+        """
         ...
 
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
@@ -126,9 +131,10 @@ def has_same_keys(one: TicketValidator, other: TicketValidator) -> bool:
 
 
 def valid_until(validators: Sequence[TicketValidator], entry: PeerEntry, now: float) -> Expiration:
-    """Return the time until which an entry satisfies all of the validators, or raise `InvalidTicket`.
+    """Return the time until which a peer's tickets satisfy all of the validators, or raise `InvalidTicket`.
 
-    That is never if there are none. One ticket may satisfy several. ``now`` is in seconds since 1970.
+    Without validators, the result is `Expiration.never()`. One ticket may satisfy several validators. ``now``
+    is in seconds since 1970.
     """
     expirations = [ticket_expiration(validator, entry, now) for validator in validators]
     return min(expirations, default=Expiration.never())

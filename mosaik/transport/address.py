@@ -71,7 +71,7 @@ def accepted_versions(listening: socket.socket) -> tuple[int, ...]:
 
 
 def source_key(host: str) -> bytes:
-    """Return the key by which connections from an IP address are counted.
+    """Return the key under which connection limits count the connections from an IP address.
 
     For IPv6 this is the /64 prefix, because one host usually controls all of it.
     """

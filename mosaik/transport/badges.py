@@ -1,11 +1,11 @@
-"""Badges: cheap evidence that a peer belongs to one of this node's groups, before any handshake.
+"""*Badges*: short HMACs by which a peer shows, before any handshake, that it belongs to one of our groups.
 
 Theory of operation
 -------------------
 A source address does not tell a member from a stranger: behind a proxy they have the same one. So a
 peer shows a *badge* for each group key, which is a short id of the key and an HMAC. The HMAC is keyed
-with the key's lineage, a hash that outlasts rotations. Members and clients know it, and it is never
-sent to a stranger.
+with the key's *lineage*, a hash that stays the same when the group key is rotated. Members and clients know
+it, and it is never sent to a stranger.
 
 A badge only decides who is served first. It grants no access, so it can be short.
 
@@ -34,7 +34,10 @@ _MAX_REMEMBERED: Final = 16384
 
 
 class Badges:
-    """The lineages of the group keys that a node or a client uses."""
+    """Creates and checks the badges, or short proofs of membership, for the group keys that a node uses.
+
+    Each key is represented by its *lineage*, a secret hash that stays the same when the key is rotated.
+    """
 
     def __init__(self, me: PeerId) -> None:
         self._me = me
@@ -44,7 +47,10 @@ class Badges:
         self._verdicts: dict[tuple[PeerId, PeerVersion], bool] = {}
 
     def add(self, lineage: bytes) -> None:
-        """Show and accept the badge of a key, until `remove` has been called as often."""
+        """Start to show and accept the badge of a group key. `lineage` is the hash that stands for the key.
+
+        Calls are counted, so the key stays in use until `remove` has been called as often as this method.
+        """
         self._users[lineage] += 1
         self._by_id[_id(lineage)] = lineage
         self._verdicts.clear()
@@ -56,15 +62,21 @@ class Badges:
             self._verdicts.clear()
 
     def for_entry(self) -> bytes:
-        """Return the badges for this node's entry."""
+        """Return one badge for each group key, for the `PeerEntry` in which this node describes itself."""
         return b"".join(self._badge(key, self._me) for key in self._by_id)
 
     def are_in(self, entry: PeerEntry) -> bool:
-        """Return True if an entry, which need not be verified, has a valid badge."""
+        """Return True if a peer's entry has a valid badge for one of this node's group keys.
+
+        The entry's signature need not have been verified.
+        """
         return self._is_valid(entry.badges, entry.peer)
 
     def knows(self, verified: PeerEntry) -> bool:
-        """Like `are_in`, but remember the verdict, for scans of the catalog."""
+        """Return True if a peer's entry, whose signature is verified, has a badge for one of our group keys.
+
+        Unlike `are_in`, this caches the result, for callers that scan the entries of all known peers.
+        """
         version = verified.peer, verified.version
         if version not in self._verdicts:
             if len(self._verdicts) >= _MAX_REMEMBERED:
@@ -73,14 +85,17 @@ class Badges:
         return self._verdicts[version]
 
     def server_name(self, expect: PeerId | None) -> str:
-        """Return the server name for one dial. It is empty if there are no keys."""
+        """Return the TLS server name that carries this node's badges in one outgoing connection.
+
+        `expect` is the peer that is dialled, if it is known. The name is empty if there are no group keys.
+        """
         nonce = os.urandom(8)
         keys = islice(sorted(self._by_id), _MAX_IN_NAME)
         labels = [self._badge(key, nonce + (expect or b"")).hex() for key in keys]
         return ".".join([f"mosaik-{nonce.hex()}", *labels]) if labels else ""
 
     def redeem(self, client_hello: bytes) -> bool:
-        """Return True if the first bytes of a connection have a valid badge that was not used before."""
+        """Return True if a TLS ClientHello has a valid badge that was not used before, and mark it used."""
         if (name := _NAME.search(client_hello)) is None:
             return False
         nonce, badges = (bytes.fromhex(part.decode().replace(".", "")) for part in name.groups())

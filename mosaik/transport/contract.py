@@ -1,4 +1,7 @@
-"""The transport interface: a `Transport` creates links, and a `Link` carries frames between two peers."""
+"""The transport interface: a `Transport` creates *links*, which are connections between two peers.
+
+A `Link` carries *frames*, which are whole messages of bytes.
+"""
 
 from collections.abc import Callable, Container
 from enum import IntEnum
@@ -62,7 +65,7 @@ class Link(Protocol):
     def binding(self) -> bytes:
         """The channel binding: 32 bytes that are equal on both sides and unique to this link.
 
-        A proof that includes it cannot be replayed on another link.
+        A proof of identity that includes these bytes cannot be replayed on another link.
         """
         ...
 

@@ -34,9 +34,9 @@ _READ_SIZE: Final = 64 * 1024
 
 
 class TlsSocket:
-    """The frames of a TLS connection that this side has dialled. No method blocks.
+    """Reads and writes frames on an outgoing TLS connection, directly on its non-blocking socket.
 
-    Each may raise `LinkClosed` or `ProtocolViolation`.
+    No method blocks. Each may raise `LinkClosed` or `ProtocolViolation`.
     """
 
     def __init__(self, connected: socket.socket, context: ssl.SSLContext, server_name: str) -> None:
@@ -121,9 +121,10 @@ class TlsSocket:
 
 
 class DirectLink(BaseLink):
-    """A `Link` whose frames are delivered by `pump`. Created by `TlsTransport.dial_direct`.
+    """A `Link` that needs no event loop: a thread calls `pump` to receive its frames.
 
-    Unlike other links, it reports its end by raising `LinkClosed` or `ProtocolViolation`.
+    `TlsTransport.dial_direct` creates it. Unlike other links, it reports its end by raising `LinkClosed` or
+    `ProtocolViolation`.
     """
 
     def __init__(self, stream: TlsSocket, remote: PeerId, protocol: str, binding: bytes) -> None:
@@ -143,7 +144,10 @@ class DirectLink(BaseLink):
             return await self._stream.wait_for_frame(DATA)
 
     def pump(self, timeout: float) -> bool:
-        """Wait for bytes, and deliver the complete frames. Return False after ``timeout`` seconds."""
+        """Wait for bytes, and pass each complete frame to `on_frame`.
+
+        Return False if nothing arrived within ``timeout`` seconds.
+        """
         if not self._readability.wait(timeout):
             return False
         self._stream.read()
@@ -158,7 +162,7 @@ class DirectLink(BaseLink):
             self._stream.socket.shutdown(socket.SHUT_RDWR)
 
     def release(self) -> None:
-        """Free the descriptor. No thread may use the link any more."""
+        """Close the socket's file descriptor. Call this only when no thread uses the link any more."""
         self._stream.socket.close()
 
 

@@ -1,4 +1,4 @@
-"""The wire format of a connection: frames, the hello and the close frame.
+"""The wire format of a connection: its frames, including the first (the *hello*) and the closing frame.
 
 A frame is a 4-byte big-endian length, a 1-byte kind, and the body. The length is checked against a
 limit before the body is buffered. The hello has a fixed size, so a peer can send only a few hundred
@@ -35,7 +35,10 @@ HELLO_LIMIT: Final = max(_HELLO.size, _CODE.size + _REASON_SIZE)
 
 
 class Hello(NamedTuple):
-    """The first frame from each side. The acceptor echoes the network and protocol with its own nonce."""
+    """The first frame from each side of a connection, which names the network and the protocol.
+
+    The accepting side replies with the same network and protocol, and its own nonce.
+    """
 
     network: bytes
     nonce: bytes

@@ -117,7 +117,9 @@ class Identity:
         return identity
 
     def restore_files(self) -> list[Path]:
-        """Write the lock and the key again if they were lost, and return those that were. This call blocks.
+        """Recreate the data directory's lock file and key file if they were deleted or replaced.
+
+        Return the paths of the files that were recreated. This call blocks.
 
         Raises:
             OSError, ConfigError: The directory was moved, is in use or cannot be written.

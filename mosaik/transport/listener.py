@@ -1,9 +1,10 @@
-"""An accept loop that holds back a rush, and does not leak sockets when it is stopped.
+"""An accept loop that slows down during a burst of connections, and leaks no sockets when it is stopped.
 
-At a port's limit, a new connection replaces one that has not proved anything, so that idle ones lock nobody
-out. In a rush, that would close honest connections before their first request is read. So while the one to be
-replaced is young, new ones stay in the kernel's queue. That wait has a budget, which a flood uses up: it can
-delay others by `_GRACE` at its start, and is then accepted and replaced at full speed.
+When a server is at its connection limit, a new connection evicts one that has not yet proved to be
+legitimate, so that idle connections lock nobody out. In a burst, that would close honest connections before
+their first request is read. So while the connection to be evicted is younger than `_GRACE`, new ones stay in
+the kernel's queue. That wait has a budget, which a flood exhausts: a flood can delay others by `_GRACE` at
+its start, and is then accepted and evicted at full speed.
 
 `loop.sock_accept` in a task can leak: if the task is cancelled in the iteration in which a
 connection arrives, the accepted socket is dropped without being closed. With a reader callback,
@@ -44,7 +45,7 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
     """Return a non-blocking TCP socket that listens on an address, or raise `NetworkError`.
 
     `setting` names the setting that chooses the address, for the error message. If the address is in
-    use, the error's cause is a `Held`.
+    use, the error's cause is a `Held`, which describes the process that uses it.
     """
     listener: socket.socket | None = None
     host = address.host
@@ -83,8 +84,10 @@ class Listener:
     `on_accept` gets each accepted socket, which is non-blocking, and must close it. If it returns True,
     the next connection waits for the next iteration of the event loop.
 
-    `next_victim` returns the `time.monotonic` at which the connection was accepted that a further one would
-    replace. It returns None if there is room, or if that connection has had its answer.
+    A server at its connection limit evicts one connection for each new one. `next_victim` returns the
+    `time.monotonic` at which the next connection to be evicted was accepted, so that the listener can wait
+    briefly if that was very recent. It returns None if the server has room, or has already answered that
+    connection.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
-"""A watch as server-sent events.
+"""Sends the events of a `Watch` to a browser as server-sent events, so that the browser can resume.
 
 An id is the watch's position after the event: the cluster and `Watch.revision`. The position is also sent
-without an event, at the start and whenever the member confirms it. So a browser that has seen no event
-yet resumes without a gap too, and a proxy sees that the connection is alive.
+without an event, at the start and whenever the member confirms it. So a browser that has seen no event yet
+resumes without a gap too, and a proxy sees that the connection is alive.
 
 A browser can send any id, and must not get events from before the start of its stream. If the watch has a
 ``since``, that is the bound. Otherwise no host remembers the start, so each id has a signature. It shows that
@@ -84,7 +84,7 @@ async def server_sent_events(
 
 
 class _Ids:
-    """Writes the ids of one response, and checks the one that the browser has sent."""
+    """Writes the ``id`` lines of one response, and checks the ``Last-Event-ID`` that the browser has sent."""
 
     def __init__(self, watch: Watch[Any]) -> None:
         self._watch: Final = watch
@@ -92,12 +92,16 @@ class _Ids:
         self._key: Final = buffer_of(watch).signing_key() if self._since is None else b""
 
     def message(self, fields: bytes) -> bytes:
-        """End a message with the watch's position."""
+        """Return ``fields`` followed by an ``id`` line, from which a reconnecting browser can resume."""
         position = f"{buffer_of(self._watch).cluster.hex()}-{self._watch.revision}"
         return fields + f"id: {self._signed(position)}\n\n".encode()
 
     def parse(self, text: str) -> tuple[str, int] | None:
-        """Return the cluster and the revision of an id, or None unless the stream may resume there."""
+        """Return the cluster id and the revision in a browser's ``Last-Event-ID``.
+
+        Return None if the id is malformed, lacks a valid signature where one is needed, or lies before the
+        watch's ``since``.
+        """
         if (match := _ID.fullmatch(text)) is None:
             return None
         cluster, revision = match[1], int(match[2])
@@ -128,7 +132,10 @@ async def _resume(watch: Watch[Any], ids: _Ids, last_event_id: str | None) -> by
 
 
 async def _receive(watch: Watch[Any], deadline: float | None = None) -> bool:
-    """Wait for events, a confirmed position or the deadline. Return False if the events are gone."""
+    """Wait until the member sends events or confirms that there are none, or until the deadline.
+
+    Return False if the group no longer keeps the watch's next events.
+    """
     buffer = buffer_of(watch)
     try:
         with suppress(TimeoutError):
@@ -140,7 +147,11 @@ async def _receive(watch: Watch[Any], deadline: float | None = None) -> bool:
 
 
 async def _reset(watch: Watch[Any]) -> bytes:
-    """Move to the present before the browser is told, so that its read is not older than the stream."""
+    """Restart the watch at the current revision, and return the message that tells the browser to reload.
+
+    The watch restarts first, so that no change is lost between the state that the browser reads and the
+    events that follow.
+    """
     restart_watch(watch, since=None)
     await buffer_of(watch).receive()
     return _RETRY + _RESET
@@ -158,7 +169,7 @@ def _data(event: Event[Any], of: Declared) -> bytes:
 
 
 def _to_json(value: Any) -> object:
-    """Convert what an event may hold, and msgspec lacks."""
+    """Convert a value that msgspec cannot encode as JSON, such as a Pydantic model, into one that it can."""
     cls: Any = value.__class__
     if cls is Masked:
         return MASK

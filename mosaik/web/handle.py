@@ -31,7 +31,7 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
 
     @property
     def machine_version(self) -> int | None:
-        """The machine version in force, or None while a client is not connected."""
+        """The version of the state machine that the group runs, or None while a client is not connected."""
         ...
 
     @overload
@@ -83,7 +83,7 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         on_progress: Callable[[int], object] | None = ...,
         on_rejected: Callable[[int, Rejected], object] | None = ...,
     ) -> int:
-        """Import any number of commands, as `Group.execute_each` does."""
+        """Execute any number of commands from an iterable, as `Group.execute_each` does."""
         ...
 
     @overload
@@ -105,5 +105,5 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         self, query: Q_contra, consistency: Consistency = ...
     ) -> Pending[QueryResultAt[R]]: ...
     def query_at(self, query: Any, consistency: Consistency = ...) -> Pending[Any]:
-        """Read the state and its position, as `Group.query_at` does."""
+        """Run a query and also return the log index at which it ran, as `Group.query_at` does."""
         ...

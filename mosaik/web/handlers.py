@@ -12,10 +12,11 @@ _log: Final = get_logger("mosaik.web")
 
 
 async def error_handler(_request: object, error: Exception, /) -> Any:
-    """Answer with `http_error` and the JSON `{"detail": ...}`, in FastAPI or Starlette.
+    """Turn a mosaik error into a FastAPI or Starlette response with the JSON `{"detail": ...}`.
 
-    Pass `exception_handlers={MosaikError: error_handler}` to the application. What the response
-    withholds goes to the logger `mosaik.web`, with a traceback if the status is 500.
+    `http_error` chooses the status and the text. Pass `exception_handlers={MosaikError: error_handler}` to
+    the application. If the response hides the error's own message, the error goes to the logger `mosaik.web`,
+    with a traceback if the status is 500.
     """
     from starlette.responses import JSONResponse
 

@@ -1,4 +1,4 @@
-"""The group of an ASGI application, whether its member is embedded or runs beside it."""
+"""`Member`, which gives an ASGI application access to its group, as an embedded member or as a client."""
 
 import asyncio
 import os
@@ -74,9 +74,10 @@ class Member(Generic[C, Q, R]):
 
     @asynccontextmanager
     async def lifespan(self, _app: object = None, /) -> AsyncGenerator[None]:
-        """Run the node or the client within this context. It waits for no leader, because each call does.
+        """Start the embedded node or the client, and stop it when the application shuts down.
 
-        While a group that a test has assigned is open, it starts no node and reads no file.
+        It does not wait for a leader, because each command and query does that itself. If a test has assigned
+        an open group to `group`, it starts no node and reads no file.
 
         The errors are those of `Network.start` and `Network.join`, or of `Client.from_config`. It raises
         `ConfigError` if the assigned group belongs to another event loop.
@@ -101,7 +102,11 @@ class Member(Generic[C, Q, R]):
             yield
 
     def _find_file(self) -> str | os.PathLike[str] | None:
-        """Return the file to read, or None for the parent node's settings or the variables alone."""
+        """Return the path of the configuration file to read, or None.
+
+        With None, the settings come from the `mosaik node` that started this process, or from environment
+        variables alone.
+        """
         named = os.environ.get(PATH_VARIABLE)
         default = _DEFAULT_FILE if os.path.isfile(_DEFAULT_FILE) else None
         if not has_parent_node():
@@ -119,7 +124,10 @@ def _has_credential(path: str | os.PathLike[str] | None) -> bool:
 
 
 def _is_in_use(group: object) -> bool:
-    """Return True for an open group, and refuse one that handlers on this event loop cannot call."""
+    """Return True if ``group`` is an open `Group` on the running event loop, False if None or closed.
+
+    Raise `ConfigError` for anything else, because the request handlers on this loop could not call it.
+    """
     if group is None or (isinstance(group, Group) and not group._open):  # pyright: ignore[reportPrivateUsage]
         return False
     if isinstance(group, Group) and group._loop is asyncio.get_running_loop():  # pyright: ignore[reportPrivateUsage]

@@ -1,4 +1,4 @@
-"""The HTTP status of each error."""
+"""Maps each mosaik error to an HTTP status, and says whether the request is safe to retry."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -27,7 +27,10 @@ class HttpError:
 
     @property
     def headers(self) -> dict[str, str]:
-        """`Retry-After`, which makes some clients repeat a request, if that is safe and may help."""
+        """The response's headers: `Retry-After` if a retry is safe and may help, and otherwise none.
+
+        That header makes some clients repeat the request by themselves.
+        """
         seconds = _RETRY_AFTER.get(self.status) if self.is_retry_safe else None
         return {} if seconds is None else {"Retry-After": str(seconds)}
 
@@ -109,5 +112,8 @@ def http_error(error: Exception) -> HttpError:
 
 
 def _has_own_text(cls: type) -> bool:
-    """Return True for the rejections that mosaik raises. It never raises a plain `Rejected`."""
+    """Return True if mosaik itself defines this subclass of `Rejected`, so its message is not for the public.
+
+    mosaik never raises a plain `Rejected`, so that class counts as the application's.
+    """
     return cls is not errors.Rejected and cls.__module__.startswith("mosaik.")

@@ -1,4 +1,4 @@
-"""Replace SQLite's tables with one for the entries and one for the state record.
+"""Replace SQLite's tables with one for the entries and one for the value of `Storage.state`.
 
 Revision: 0004, only for SQLite. The database servers stay at 0003, because nodes of two releases share
 their tables.

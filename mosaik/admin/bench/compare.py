@@ -22,7 +22,10 @@ _logger = get_logger("mosaik.admin")
 def compare_stores(
     names: Mapping[str, str], directory: Path, seconds: float, report: Callable[[int], None]
 ) -> Comparison:
-    """Measure temporary stores beside a bare file. A store that cannot be removed is logged as a warning.
+    """Benchmark a temporary store for each URL, and return the measurements.
+
+    The baseline is the *bare file*: a plain file that is written and synced directly. If a temporary store
+    cannot be removed afterwards, a warning is logged.
 
     Args:
         names: The name to show for each URL. If it is empty, the installed file backends are measured.

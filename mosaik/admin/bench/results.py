@@ -1,7 +1,7 @@
-"""The benchmark's results, and the advice that follows from them.
+"""The results of the storage benchmark, in which stores take short turns, and the advice derived from them.
 
-Other work on the computer changes all times, so only those of the same turn are compared. A store is
-faster than another if it wins nearly every turn by a margin. Any other difference counts as noise.
+Other work on the computer changes all times, so only times from the same turn are compared. A store is faster
+than another if it wins nearly every turn by a margin. Any other difference counts as noise.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,7 +17,7 @@ _SHARE_OF_TURNS: Final = 0.8
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """The figures of one store in one turn. Rates are in entries."""
+    """The measurements of one store in one turn of the benchmark. Rates are in log entries per second."""
 
     commit_p50_ms: float
     batched_per_second: float
@@ -25,7 +25,10 @@ class Turn(msgspec.Struct, frozen=True):
 
 
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
-    """The figures of one store. Rates are the medians of the turns, and None is unknown."""
+    """The measurements of one store over all turns of the benchmark.
+
+    Each rate is the median of the turns, in log entries per second. A value that is unknown is None.
+    """
 
     name: str
     power_safe: bool
@@ -45,7 +48,10 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of the benchmark. The bare file was below ``directory``."""
+    """The result of the storage benchmark.
+
+    ``bare_file`` is the baseline: a plain file below ``directory`` that was written and synced directly.
+    """
 
     directory: str
     bare_file: Measurement

@@ -1,7 +1,8 @@
-"""The work of one turn of the benchmark, on a store or on a bare file.
+"""The writes and reads that the storage benchmark times, on a store or on a plain file as the baseline.
 
-Entries are sealed outside the measured time, because the leader seals them once and every node only stores
-them. Their commands are random, so that compression gains nothing.
+The stores are measured in short turns. Entries are encoded and checksummed (sealed) outside the measured
+time, because the leader does that once and every node only stores the result. Their commands are random, so
+that compression gains nothing.
 """
 
 import os
@@ -31,7 +32,7 @@ _READ_BYTES: Final = 256 * 1024
 
 
 class Workload(ABC):
-    """Appends to one log in turns, and keeps the times."""
+    """Appends entries to one log in each turn of the benchmark, and records how long that takes."""
 
     def __init__(self, name: str, *, power_safe: bool) -> None:
         self._name = name
@@ -57,7 +58,7 @@ class Workload(ABC):
             self._pruned_index = self._last_index
 
     def result(self) -> Measurement:
-        """Summarize the turns, of which there must be one."""
+        """Return the measurements over all turns. `take_turn` must have been called at least once."""
         self._measure_space()
         latencies = sorted(self._latencies_ms)
         reads = [turn.read_per_second for turn in self._turns if turn.read_per_second]
@@ -139,7 +140,7 @@ class StoreWorkload(Workload):
 
 
 class FileWorkload(Workload):
-    """The baseline: the same bytes, with one write and one sync for each commit."""
+    """The baseline: writes the same bytes as a store to a plain file, with one write and sync per commit."""
 
     def __init__(self, file: FileIO) -> None:
         super().__init__("bare file", power_safe=True)
@@ -150,7 +151,10 @@ class FileWorkload(Workload):
         sync_data(self._file.fileno())
 
     def _read_rate(self, first: int) -> None:
-        """Read nothing: bytes that are neither split nor verified would be no comparison."""
+        """Return None, because reads of the plain file are not measured.
+
+        A store splits what it reads into entries and verifies them, so raw reads would not be comparable.
+        """
 
     def _size(self) -> int:
         return self._file.tell()

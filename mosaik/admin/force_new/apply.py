@@ -1,4 +1,4 @@
-"""Apply a recovery plan to the surviving stores, one store at a time.
+"""Apply a plan for recovery from a permanent quorum loss to the surviving stores, one store at a time.
 
 Theory of operation
 -------------------
@@ -149,10 +149,10 @@ def _identify(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore, 
 
 
 def _read_store_id(engine: EngineStore, group: bytes) -> tuple[str | None, bool]:
-    """Return the store id of a group's log in hex, and whether the log is uninitialized.
+    """Return the store id of a group's log in hex, and whether the log belongs to no cluster yet.
 
-    The id is None if there is no such log. It is empty if the log is unreadable, as it is in the
-    plan.
+    The id is None if there is no such log. If the log is unreadable, the id is empty, which is also how the
+    recovery plan records such a log.
     """
     if group not in list_groups(engine):
         return None, True
@@ -164,8 +164,10 @@ def _read_store_id(engine: EngineStore, group: bytes) -> tuple[str | None, bool]
 
 
 def _has_stale_watermark(engine: EngineStore, group: bytes) -> bool:
-    """Return whether emptying the log was interrupted, so that the watermark still expects its old
-    content.
+    """Return whether an earlier attempt emptied the log, but was interrupted before it reset the watermark.
+
+    The watermark is the file that records which entries were acknowledged. It then still expects the old
+    entries.
     """
     if group not in list_groups(engine):
         return False
@@ -214,7 +216,10 @@ def _empty_log(engine: EngineStore, group: bytes, files: SnapshotFiles | None) -
 def _start_new_cluster(
     engine: EngineStore, group: bytes, store: bytes, ref: SnapshotRef | None, files: SnapshotFiles
 ) -> SnapshotRef | None:
-    """Continue the log, or ``ref`` if that is newer. Return the new cluster's snapshot."""
+    """Start a new cluster from the group's log, or from the snapshot ``ref`` if that is newer than the log.
+
+    Returns the snapshot, rewritten with the new cluster's id, or None if there is no snapshot.
+    """
     log = inspect_log(engine, group).log
     # Drop the hard state's references to entries in a suspect tail.
     header = truncate_header(intact_header(log.identity, log), log.last_id)

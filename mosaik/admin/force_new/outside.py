@@ -1,8 +1,9 @@
-"""What a node keeps outside its store, and what therefore outlasts a rollback of that store.
+"""Find the data that a node keeps outside its store, which survives if the store is rolled back.
 
-Its snapshots hold only committed entries, whether or not the log records them. Its watermark says how far
-the log once reached. A store on a server names the data directory with both (`StoreMetadata.data_dir`). That
-directory is only searched and added to. The store may be a copy, whose original still needs the files.
+The node's snapshots hold only committed entries, whether or not the log records them. Its *watermark* is a
+file that says how far the log once reached. A store on a server names the data directory that holds both
+(`StoreMetadata.data_dir`). Recovery only searches that directory and adds to it, because the store may be a
+copy whose original still needs the files.
 """
 
 import os
@@ -33,7 +34,10 @@ class SavedState(NamedTuple):
 
 
 def recorded_snapshots(engine: EngineStore) -> list[str]:
-    """Return the URL of the snapshots in the data directory that a store names, if they are on this host."""
+    """Return a list with the URL of the snapshots in the data directory whose path the store has recorded.
+
+    The list is empty if those snapshots cannot be read on this host.
+    """
     data_dir = _data_dir(engine)
     if data_dir is None or not os.access(data_dir / "snapshots", os.R_OK):
         return []
@@ -43,7 +47,10 @@ def recorded_snapshots(engine: EngineStore) -> list[str]:
 def find_saved_state(
     url: str, snapshots: Sequence[str], engine: EngineStore, log: GroupLog[Any]
 ) -> SavedState | None:
-    """Search the node's data directory and the snapshot stores at the URLs ``snapshots``."""
+    """Return the node's newest snapshot if it is newer than the one that the log records, or else None.
+
+    This searches the node's data directory, and the snapshot stores at the URLs ``snapshots``.
+    """
     urls = dict.fromkeys([*snapshots, None, *recorded_snapshots(engine)])
     places = [SnapshotFiles(url, url=each, keys=engine.keys) for each in urls]
     recorded = log.snapshot.last_included.index if log.snapshot is not None else 0
@@ -58,7 +65,10 @@ def find_saved_state(
 
 
 def read_mark(engine: EngineStore, group: bytes) -> Cursor | None:
-    """Return the log's last position in the node's watermark, or None if that is not on this host."""
+    """Return the position of the log's last acknowledged entry, according to the node's watermark file.
+
+    Returns None if that file is not on this host.
+    """
     data_dir = _data_dir(engine)
     marks: list[Cursor] = []
     for path in matching(data_dir, "*.watermark") if data_dir is not None else ():

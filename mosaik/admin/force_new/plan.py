@@ -128,11 +128,14 @@ def make_plan(
     rolled_back: bool = False,
     snapshots: Sequence[str] = (),
 ) -> RecoveryPlan:
-    """Read all surviving stores and choose the log that continues. No log is changed.
+    """Read all surviving stores, and return a plan that names the log to continue. No log is changed.
 
-    ``choose`` picks the group to recover from a store's group ids. ``rolled_back`` says that the stores
-    on a database server were rolled back, so that their nodes refuse to start on them. The snapshot
-    stores at the URLs ``snapshots`` are searched besides the stores' data directories.
+    ``choose`` picks the group to recover from a store's group ids. ``rolled_back`` says that the stores on a
+    database server were rolled back, so that their nodes refuse to start on them. The snapshot stores at the
+    URLs ``snapshots`` are searched besides the stores' data directories.
+
+    Raises `ConfigError` if a quorum has survived or no log can be chosen, and `SnapshotUnavailable` if the
+    most up-to-date log lacks its snapshot.
     """
     logs = mark_stale([survey_store(url, choose, report, snapshots) for url in urls])
     _require_one_cluster(logs)
@@ -215,7 +218,10 @@ def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
 
 
 def _require_applied_kept(best: SurveyedLog, eligible: Sequence[SurveyedLog]) -> None:
-    """Refuse a log that voters continued after they had restarted on rolled-back stores."""
+    """Raise `ConfigError` if the chosen log lacks a committed entry that a surviving snapshot includes.
+
+    That happens if voters restarted on rolled-back stores, and continued the log without that entry.
+    """
     state = None if best.record.saved_index else best.state
     for each in eligible:
         term, index = each.applied
@@ -238,7 +244,10 @@ def _lost_indexes(end: Cursor, logs: Sequence[SurveyedLog]) -> tuple[int, int] |
 
 
 def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> None:
-    """Refuse to discard any log while a quorum survives, even if some of its entries need repair."""
+    """Raise `ConfigError` if a majority of the voters has survived, even if some entries need repair.
+
+    The group can then continue without a recovery, which would discard all logs but one.
+    """
     usable = [each for each in logs if each.repairable or each.record.problem in ("", FENCED)]
     named = [each for each in usable if each.configurations]
     if not named:
@@ -284,7 +293,10 @@ def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> N
 def _require_nothing_to_repair(
     logs: Sequence[SurveyedLog], eligible: Sequence[SurveyedLog]
 ) -> None:
-    """Refuse to discard a log that `mosaik.admin.repair` might make the best candidate."""
+    """Raise `ConfigError` if a log with corrupt entries reaches further than every usable log.
+
+    `mosaik.admin.repair` might make that log the best one to continue, so it must not be discarded yet.
+    """
     furthest = max((each.held_until for each in eligible), default=Cursor())
     repairable = [each for each in logs if each.repairable and each.held_until > furthest]
     if repairable and len(logs) > 1:

@@ -1,6 +1,7 @@
-"""Compare a recovery plan with the continuous backup, which is ahead of a survivor that was down.
+"""Check whether the continuous backup has entries that a recovery from the surviving stores would lose.
 
-The backup holds only committed entries. So those that the chosen store lacks were probably acknowledged.
+The backup is ahead of a surviving node that was down. It holds only committed entries, so the entries that
+the chosen store lacks were probably acknowledged.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ _LIST_TIMEOUT: Final = 60.0
 
 
 def compare_with_backup(plan: RecoveryPlan, url: str | None, *, accept_loss: bool) -> RecoveryPlan:
-    """Return the plan with the loss that the backup at ``url`` shows. Blocks.
+    """Return the recovery plan, updated with the entries that only the backup at ``url`` holds. Blocks.
 
     Raises:
         ConfigError: The backup cannot be read or is newer than the chosen store, and ``accept_loss`` is
@@ -68,7 +69,10 @@ def compare_with_backup(plan: RecoveryPlan, url: str | None, *, accept_loss: boo
 
 
 async def _find_newer(plan: RecoveryPlan, bucket: Bucket) -> BackupObject | None:
-    """Return the cluster's newest object if it is ahead of the chosen store. Closes the bucket."""
+    """Return the cluster's newest backup object if it has entries that the plan would lose, or else None.
+
+    This closes the bucket.
+    """
     chain = Chain.of(bytes.fromhex(plan.group), bytes.fromhex(plan.cluster_id), ())
     try:
         objects = await asyncio.wait_for(bucket.list(chain.group), _LIST_TIMEOUT)
@@ -84,7 +88,7 @@ async def _find_newer(plan: RecoveryPlan, bucket: Bucket) -> BackupObject | None
 
 
 async def _is_ahead(bucket: Bucket, stored: BackupObject, end: Cursor) -> bool:
-    """Return True if an object has an entry that a log with this end lacks."""
+    """Return True if a backup object has an entry that is missing from a log whose last entry is ``end``."""
     if stored.last > end.index:
         return True
     # A longer log of an earlier term ends with entries that were never committed.

@@ -1,4 +1,4 @@
-"""Read the surviving stores of a group: what each log holds, and whether a recovery can use it."""
+"""Read the stores that survived a quorum loss: what each log holds, and whether a recovery can use it."""
 
 from __future__ import annotations
 
@@ -43,22 +43,21 @@ FENCED = "it is fenced: its state differed from the majority's"
 
 
 class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A plan's record of one surviving store. Fields that could not be read keep their defaults.
+    """A recovery plan's record of one surviving store. Fields that could not be read keep their defaults.
 
     Attributes:
-        url: The URL at which the store was read, masked.
+        url: The URL at which the store was read, without secrets.
         last_term: The term of the last intact entry.
         last_index: The index of the last intact entry.
         checksum: The checksum of the last intact entry, in hex.
         voter: Whether the replica is a voter in the chosen log's latest configurations.
-        suspect: The last index of a suspect tail, which is corrupt and may have been acknowledged.
-            Recovery cuts it off. 0 if there is none.
-        no_watermark: Whether a rollback would have gone unnoticed. This is the case for a store on
-            a database server, whose watermark is in its node's data directory.
-        stale: Evidence from another store that this replica once held more. A stale store does not
-            count as a surviving voter. Empty if there is none.
-        problem: Why the store can neither be chosen nor count as a surviving voter. Empty if it
-            can.
+        suspect: The last index of the corrupt entries at the end of the log, or 0 if there are none. They may
+            have been acknowledged. Recovery cuts them off.
+        no_watermark: Whether a rollback would have gone unnoticed. This is the case for a store on a database
+            server, whose record of the acknowledged entries (the watermark) is in its node's data directory.
+        stale: Evidence from another store that this replica once held more. A stale store does not count as a
+            surviving voter. Empty if there is none.
+        problem: Why the store can neither be chosen nor count as a surviving voter. Empty if it can.
         saved_term: The term of the last entry in a snapshot that is newer than the log, or 0.
         saved_index: The index of that entry, or 0. The snapshot then takes the place of the log.
         unsearched: Whether the store is on a server, and neither its node's data directory nor a newer
@@ -84,7 +83,7 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
     @property
     def position(self) -> Cursor:
-        """The last entry of the node's newest state, be that its log or a snapshot."""
+        """The term and index of the last entry in the node's log, or in its snapshot if that is newer."""
         return max(
             Cursor(self.last_term, self.last_index), Cursor(self.saved_term, self.saved_index)
         )
@@ -95,7 +94,9 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
 
 class SurveyedLog(NamedTuple):
-    """What the survey learned about the group's log in one store.
+    """What reading one surviving store has shown about the group's log.
+
+    A *suspect tail* is a corrupt end of the log, after the last entry that is known to be acknowledged.
 
     Attributes:
         configurations: The log's latest two configurations, since the newer one may be uncommitted. Empty
@@ -165,7 +166,10 @@ def survey_store(
 def _add_outside(
     surveyed: SurveyedLog, inspected: InspectedLog, saved: SavedState | None, mark: Cursor | None
 ) -> SurveyedLog:
-    """Add what the node keeps outside its store. A snapshot that is newer than the log replaces it."""
+    """Return ``surveyed``, updated with the snapshot and last acknowledged position found outside the store.
+
+    If the snapshot is newer than the log, the recovery considers the snapshot in place of the log.
+    """
     log, record = inspected.log, surveyed.record
     applied = saved.position if saved is not None else Cursor()
     suspect = Cursor(log.suspect_term, record.suspect) if record.suspect else Cursor()
@@ -253,13 +257,16 @@ def find_snapshot(log: GroupLog[Any], files: SnapshotFiles) -> SnapshotRef | Non
 
 
 def _intact_configs(inspected: InspectedLog) -> tuple[int, ...]:
-    """Return the indexes of the latest configuration entries, except those in a suspect tail."""
+    """Return the indexes of the latest membership entries, except those in a corrupt end of the log."""
     suspect = inspected.log.suspect
     return tuple(i for i in inspected.log.hard_state.configs if suspect is None or i not in suspect)
 
 
 def find_corruption(inspected: InspectedLog, report: ProgressCallback) -> str:
-    """Read the whole log and describe its first corruption outside a suspect tail, or return ""."""
+    """Read the whole log and describe its first corruption, or return an empty string.
+
+    Corruption after the last entry that is known to be acknowledged is ignored, because recovery cuts it off.
+    """
     for corruption in scan_inspected_log(
         inspected, index_reporter(inspected.log.last_pruned.index, report)
     ):
@@ -283,7 +290,7 @@ def find_problem(inspected: InspectedLog) -> str:
 
 
 def mark_stale(logs: Sequence[SurveyedLog]) -> list[SurveyedLog]:
-    """Mark each store that is behind a position that another store saw it acknowledge."""
+    """Return the logs, marking as stale each one that is behind what another replica saw it acknowledge."""
     observations = [(each.record, acked) for each in logs for acked in each.acked_positions]
 
     def evidence(store: SurvivingStore) -> str:
@@ -300,5 +307,5 @@ def mark_stale(logs: Sequence[SurveyedLog]) -> list[SurveyedLog]:
 
 
 def replica_ids(replicas: Iterable[Replica]) -> set[ReplicaId]:
-    """Convert replicas to the ids that a plan uses."""
+    """Return each replica's id in the form of a recovery plan: (peer id, store id, incarnation)."""
     return {(each.peer.hex(), each.store.hex(), each.incarnation) for each in replicas}

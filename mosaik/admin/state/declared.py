@@ -1,4 +1,8 @@
-"""The types that the log records, as `masked` needs them for rows, results and the arguments of calls."""
+"""Hide secrets in a machine's rows, results and command arguments, using the types that the log records.
+
+A *mask* is a function that returns a value with its secrets replaced by placeholders. The classes here
+describe the recorded types in the form that the function `masked` needs.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
@@ -34,7 +38,10 @@ def _same(value: Any) -> Any:
 
 
 def _masked_row(of: Declared, value: Any) -> Any:
-    """Mask the secrets in a row, like `masked`. Starting at a record's fields makes an export faster."""
+    """Return a row's value with its secrets hidden, like `masked`.
+
+    For a record, this goes straight to the fields, which makes an export faster.
+    """
     if value.__class__ is not Record or of.has_secret:
         return masked(value, of)
     fields = masked(value.fields, of.parts(value).other)
@@ -44,7 +51,7 @@ def _masked_row(of: Declared, value: Any) -> Any:
 
 
 class Masks:
-    """Masks the values that were written under one spec."""
+    """Hides the secrets in values that were written under one recorded schema of a machine."""
 
     def __init__(self, recorded: SpecContents) -> None:
         self._recorded = recorded
@@ -72,11 +79,11 @@ class Masks:
         return partial(_masked_row, of) if self._hides_any else _same
 
     def of_attribute(self, name: str) -> Mask:
-        """Return the mask of an attribute that is stored as one row."""
+        """Return the function that hides the secrets in an attribute that is stored as one row."""
         return self._mask(self.union(self.type_of(name)))
 
     def of_rows(self, name: str) -> tuple[Mask, Mask]:
-        """Return the masks of the keys and of the values of a container's rows."""
+        """Return two functions that hide secrets: one for a container's keys, and one for its values."""
         of = self.union(self.type_of(name))
         mapping, items = of.parts({}), of.parts([])
         containers = [it.name for it in self.type_of(name) if isinstance(it, Container)]
@@ -86,7 +93,11 @@ class Masks:
         return self._mask(items.other if is_set else self.union(())), self._mask(items.other)
 
     def type_of(self, name: str) -> Type:
-        """Return the type of an attribute. In the key of an index, an excluded field is a secret."""
+        """Return the recorded type of an attribute.
+
+        If the attribute is an index on a field with ``exclude=True``, that field is given a secret type in
+        the index's key, so that the key does not reveal it.
+        """
         attribute = self.schema.attributes.get(name, Attribute())
         if (index := attribute.index) is None:
             return attribute.type
@@ -105,16 +116,19 @@ class Masks:
         return (Container("dict", (key, ())),)
 
     def result(self, call: object, value: Any) -> Any:
-        """Mask the result of the command with a name."""
+        """Return the result of the command named ``call``, with its secrets hidden."""
         found = self.schema.calls.get(call) if isinstance(call, str) else None
         return self._mask(self.union(found.result if found else ()))(value)
 
     def may_hide(self, encoded: bytes) -> bool:
-        """Return True if a part of a call must not be shown as bytes, which the walk cannot mask."""
+        """Return True if an encoded argument may contain a secret, and so must not be shown as raw bytes.
+
+        Secrets inside raw bytes cannot be hidden one by one.
+        """
         return self._hides_any or SECRET.encode() in encoded
 
     def call(self, decoded: Any) -> Any:
-        """Mask a command in the plain types of MessagePack."""
+        """Return a command, decoded to the plain types of MessagePack, with its secret arguments hidden."""
         return masked(decoded, self._calls)
 
     @cached_property
@@ -135,13 +149,13 @@ class Masks:
 
     @cached_property
     def registered_labels(self) -> set[str]:
-        """The labels of the arguments that are secrets of a registered class."""
+        """The type labels that mark an argument as an instance of a registered class that is a secret."""
         calls = self._recorded.calls
         return {f"registered {calls.label(tag)}" for tag in calls.classes if calls.is_secret(tag)}
 
 
 class _Stored(Declared):
-    """The type of a value that `StandIns` has read."""
+    """The recorded type of a value in the machine's state, which tells `masked` where the secrets are."""
 
     def __init__(self, of: Type, masks: Masks) -> None:
         self._of = of
@@ -193,7 +207,10 @@ class _Stored(Declared):
         types: dict[Any, list[Alternative]],
         others: list[Alternative],
     ) -> dict[Any, Declared | None]:
-        """Add the fields of records to ``types``. A field is hidden if any of the records hides it."""
+        """Return the type of each field of some record classes, merged with the types already in ``types``.
+
+        A field maps to None, which hides it, if any of the classes has ``exclude=True`` on it.
+        """
         excluded: dict[Any, Declared | None] = {}
         for record in records:
             for stored, field in self._masks.schema.classes[record.name].fields.items():
@@ -205,7 +222,7 @@ class _Stored(Declared):
 
 
 class _Fields(Declared):
-    """The type of `Record.fields`."""
+    """The type of the dict `Record.fields`, which tells `masked` which of the fields hold secrets."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -215,7 +232,10 @@ class _Fields(Declared):
 
 
 class _Sent(Declared):
-    """The type of a part of a call. A secret has a label there, which is found without a schema too."""
+    """The recorded type of a command or of one of its arguments, which tells `masked` where the secrets are.
+
+    In an encoded command, a secret has a label in front of it, so it can be found even without a schema.
+    """
 
     has_secret = True
 
@@ -252,7 +272,7 @@ class _Sent(Declared):
 
 
 def _is_instance(value: Any, layout: tree.Layout) -> bool:
-    """Return True if a map or an array is a record with this layout."""
+    """Return True if a decoded MessagePack map or array has the form and type tag given in ``layout``."""
     if issubclass(value.__class__, dict):
         return not layout.is_array and value.get(layout.tag_field, layout.tag) == layout.tag
     is_array = issubclass(value.__class__, list | tuple)

@@ -124,7 +124,10 @@ class StateReader:
                 yield from apply_and_compare(replay, entry, known.get(attribute, attribute), key)
 
     def _names_from(self, replay: Replay) -> dict[str, str]:
-        """Return the stored name for each name that an attribute has had. The last use of a name counts."""
+        """Return a mapping from each name that an attribute has had in the backup to its stored name.
+
+        If several attributes have had the same name, the one that had it last is returned.
+        """
         names = replay.attributes.names()
         with closing(self._log.read_entries()) as runs:
             for entry in chain.from_iterable(runs):

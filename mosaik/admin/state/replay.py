@@ -1,4 +1,4 @@
-"""`Replay`: a replica's rows, built from a snapshot and entries without the application's machine.
+"""`Replay`: rebuilds a `Machine`'s stored rows from a snapshot and the log, without the application's code.
 
 Theory of operation
 -------------------
@@ -33,7 +33,7 @@ class _Undeclared(Machine, name="undeclared"):
 
 
 def no_rows_error() -> GroupMismatch:
-    """Return the error for a log whose state only the application's code can build."""
+    """Return the error for a log that is not a `Machine`'s, whose state only the application can read."""
     return GroupMismatch(
         "this log does not hold the rows of a Machine. Use `mosaik kv` for a KeyValue group, and the "
         "queries of any other StateMachine"
@@ -41,7 +41,10 @@ def no_rows_error() -> GroupMismatch:
 
 
 def effects_of(entry: Entry[Any]) -> CommandEffects | None:
-    """Return the effects of an entry if it is a command that the leader ran."""
+    """Return the state changes that a log entry records for its command, or None if it records none.
+
+    Raises `GroupMismatch` for the command of a plain `StateMachine`, whose log does not hold the changes.
+    """
     if entry.kind is not EntryKind.COMMAND:
         return None
     encoded, submitted = split_effects(entry.payload)
@@ -51,7 +54,11 @@ def effects_of(entry: Entry[Any]) -> CommandEffects | None:
 
 
 class Replay:
-    """The `attributes` after the entry at `moment`. An entry that is no command replaces that object."""
+    """Applies log entries to a snapshot, to rebuild a machine's state.
+
+    `moment` is the index and time of the last applied entry, and `attributes` gives access to the state after
+    it. An entry that is not a command may change the schema, so it replaces the `attributes` object.
+    """
 
     def __init__(self, snapshot: SnapshotRef | None, chunks: Iterable[bytes]) -> None:
         runner = runner_of(_Undeclared())
@@ -75,7 +82,7 @@ class Replay:
         return self._metadata.machine.version
 
     def apply(self, entry: Entry[Any], effects: CommandEffects | None) -> None:
-        """Apply the next entry, given its `effects_of`."""
+        """Apply the next log entry. ``effects`` is the result of `effects_of` for that entry."""
         if entry.kind is EntryKind.COMMAND:
             self._parts.discard()
             if effects is not None:

@@ -62,7 +62,10 @@ class State:
         ]
 
     def count(self, attribute: str) -> int:
-        """Return the number of an attribute's rows. It raises as `rows` does."""
+        """Return the number of rows that `rows` yields for an attribute.
+
+        Raises `ConfigError` if the machine has no such attribute.
+        """
         name = self._stored_name(attribute)
         if (collection := self._attributes.rows_of(name).collections.get(name)) is not None:
             return collection.count

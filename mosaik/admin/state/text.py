@@ -1,4 +1,4 @@
-"""The JSON form of decoded values, and the text by which a person names a key."""
+"""Show the values of a machine's state as JSON, and find a key from the text that a person typed."""
 
 import json
 from collections import deque
@@ -63,13 +63,16 @@ def value_text(value: Any) -> str:
 
 
 def key_text(key: Any) -> str:
-    """Return a key as JSON, but a text without its quotes."""
+    """Return the text that is shown for a key: its JSON form, but without quotes if that is a string."""
     converted = to_json(key)
     return str(converted) if type(converted) in (str, int) else _encode(converted)
 
 
 def key_matcher(wanted: Any) -> Callable[[Any], bool]:
-    """Return a test for the key that a value or its `key_text` names. An ellipsis names all keys."""
+    """Return a function that tests whether a key is ``wanted``, given as a value or as its `key_text`.
+
+    If ``wanted`` is an ellipsis, every key matches.
+    """
     if wanted is ...:
         return lambda _: True
     try:

@@ -73,10 +73,11 @@ class _FrozenDict(dict[Any, Any]):
 
 
 class _StandIn(Shape):
-    """A class of the application. `cls` is its name, and `recorded` its description.
+    """Decodes the values of one application class as `Record` or `EnumMember`, without the class itself.
 
-    `lacking` returns the defaults of the fields that its values lack. They may still hold the `retired`
-    ones, which are left out.
+    `cls` is the name of the class, and `recorded` is its description in the log. `lacking` returns the
+    defaults of the fields that the stored values lack. `retired` names the fields that the values may still
+    hold although the class no longer has them. Those fields are left out.
     """
 
     def __init__(
@@ -117,12 +118,15 @@ class _StandIn(Shape):
         return record
 
     def _is_member(self, name: str) -> bool:
-        """Tell an enum from a record with one field, whose header looks the same."""
+        """Return True if a value with the single field ``name`` is an enum member, and not a record.
+
+        An enum member and a record with one field are stored in the same form.
+        """
         return bool(self._recorded.members) or not name.isidentifier()  # a combination of flags
 
 
 class StandIns(Classes):
-    """Reads values of any class, given the spec of the version in force."""
+    """Decodes values of any application class, using only the schema (``spec``) that the log records."""
 
     def __init__(self, spec: MachineSpec) -> None:
         super().__init__((), across_versions=True)
@@ -130,7 +134,7 @@ class StandIns(Classes):
         self.schema: Final = (self._recorded.schema or Schema()).without_retired()
 
     def attribute_label(self, name: str) -> str:
-        """Return what the code calls the attribute with a stored name."""
+        """Return an attribute's name in the application's code, given the name it is stored under."""
         return self.schema.attributes.get(name, Field()).label or name
 
     def is_current(self, encoded: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""The commands that call `Operator`, other than ``mosaik status``."""
+"""The CLI commands that administer a running group through an `Operator`, other than ``mosaik status``."""
 
 import asyncio
 from contextlib import suppress
@@ -87,8 +87,8 @@ async def remove(operator: Operator, peer: str, as_json: bool) -> None:
     PEER is a unique prefix of its id, its name or its address. The removal is refused if the member is still
     running, or if the remaining voters would have no quorum.
 
-    The member's data is not deleted, so `mosaik purge` waits for it until `mosaik member forget`. If it is
-    started again, it joins as a learner.
+    The member's data is not deleted, so `mosaik purge`, which erases deleted data everywhere, waits for it
+    until you run `mosaik member forget`. If it is started again, it joins as a learner, which does not vote.
 
     To go from two voters to one, keep both running. The member then leaves the group, and deletes its
     copy of the log.
@@ -106,13 +106,14 @@ async def remove(operator: Operator, peer: str, as_json: bool) -> None:
 @click.argument("peer")
 @json_option
 async def forget(operator: Operator, peer: str, as_json: bool) -> None:
-    """Write off a former member that will never purge.
+    """Stop `mosaik purge` from waiting for a former member that will never return.
 
-    A member that was removed may still have its files, so `mosaik purge` fails until it has returned. This
-    command ends that wait. It erases nothing: delete the member's files first.
+    A member that was removed may still have deleted data in its files, so `mosaik purge` fails until that
+    member has returned and erased it. This command ends that wait. It erases nothing: delete the member's
+    files first.
 
-    PEER is a unique prefix of its id, or its name. The word "unlisted" stands for the former members that
-    `mosaik purge` only counts.
+    PEER is a unique prefix of its id, or its name. The word "unlisted" stands for the former members of which
+    `mosaik purge` shows only the number, because its list was full.
     """
     forgotten = await operator.forget(peer)
     text = f"forgot {forgotten.short if forgotten else 'the unlisted former members'}"
@@ -218,8 +219,8 @@ async def backup(
     groups, the command names them and exits with status 1.
 
     The backup is encrypted only if the member has an encryption key. The command prints the index and the
-    time that it reaches, unless that needs a key which is not configured here. Restore it with `mosaik
-    log restore`.
+    time of the backup's last entry, unless reading them needs a key which is not configured here. Restore it
+    with `mosaik log restore`.
     """
     with progress_bar("backing up", None, "bytes") as count:
         if all_groups:
@@ -250,7 +251,7 @@ async def backup(
 
 
 def _read_back(backup: Path, config_file: str | None) -> BackupSummary | None:
-    """Summarize a new backup, with the configured encryption keys if this user may read them."""
+    """Read a new backup and summarize it, using the configured encryption keys if this user may read them."""
     config = load_config(config_file, {})
     keys: Keys = ()
     with suppress(ConfigError):
@@ -293,11 +294,12 @@ async def snapshot(operator: Operator, peer: str | None, as_json: bool) -> int:
 @with_operator
 @json_option
 async def upgrade(operator: Operator, as_json: bool) -> None:
-    """Put the additions and the machine version that every member has in force.
+    """Activate the state machine's new version and additions, once every member runs that code.
 
-    This is needed only with auto_upgrade = false, or to repeat a migration that failed. It waits until the
-    migration has ended and the indexes are built, and shows their progress. It cannot be undone: afterwards,
-    a node may refuse older code, if `mosaik status` says that a change ends the way back.
+    Additions are changes such as new commands or fields. This is needed only with auto_upgrade = false, or to
+    repeat a migration that failed. It waits until the migration has ended and the indexes are built, and
+    shows their progress. It cannot be undone: if `mosaik status` marks a change with "ends the way back", a
+    node may refuse to run older code afterwards.
     """
     # The upgrade succeeds only if all members have the same changes, so any of them can list those.
     recorded = (await operator.status()).pending_changes
@@ -314,7 +316,11 @@ async def upgrade(operator: Operator, as_json: bool) -> None:
 
 
 async def _upgrade(operator: Operator) -> int:
-    """Follow an index build through a failover. A migration is not repeated: it may have ended the leader."""
+    """Upgrade the group and return its machine version. Retry once if the leader fails in an index build.
+
+    If changes are still pending after the failure, the error is raised instead, because the migration itself
+    may have crashed the leader.
+    """
     try:
         return await operator.upgrade()
     except (GroupTerminated, OutcomeUnknown):
@@ -324,14 +330,17 @@ async def _upgrade(operator: Operator) -> int:
 
 
 async def _sweeps(operator: Operator) -> tuple[SweepReport, ...]:
-    """Return none during an outage, which only the upgrade itself reports."""
+    """Return the progress of the leader's background work on rows, such as building an index.
+
+    Return an empty tuple if the group cannot be asked. The call that upgrades reports such an outage itself.
+    """
     with suppress(MosaikError):
         return (await operator.status()).sweeps
     return ()
 
 
 async def _show_progress(operator: Operator) -> None:
-    """Show a bar for one piece of work on the rows after the other, until cancelled."""
+    """Show a progress bar for each of the leader's jobs in turn, such as an index build, until cancelled."""
 
     async def first_sweep() -> SweepReport | None:
         await asyncio.sleep(0.5)  # members do not push their status

@@ -144,7 +144,7 @@ def _row_timeout() -> float:
 
 
 def _by_name(of: Any) -> dict[str, Any]:
-    """Return the members of a command or query type that a client can submit."""
+    """Return the classes of a machine's command or query union that a client can submit, by their names."""
     records = (it for it in union_members(of) if is_record(class_in(it)))
     return {
         name_of(class_in(it)): bare_type(it)

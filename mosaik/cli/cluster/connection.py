@@ -121,9 +121,10 @@ def with_operator(body: _Body) -> Callable[..., int]:
 
 
 def with_keys(body: _Body) -> Callable[..., int]:
-    """Like `with_operator`, for a command with ``--all-groups``.
+    """Give a command the connection options, and support ``--all-groups`` in it.
 
-    Its first arguments are the settings for each selected key, and the prefix of the selected id.
+    The command's first argument is a list of connection settings, one for each selected group's key. Its
+    second argument is the prefix of the group id that ``--group`` selects.
     """
 
     async def run(
@@ -252,7 +253,12 @@ def _command(
 
 @contextmanager
 def _reaching_collection(settings: Settings, collection: str | None) -> Generator[None]:
-    """Put the key of a collection, if one is named, into the settings, and explain a refusal of the key."""
+    """Make the settings connect to the group of the collection that ``--collection`` names, if it names one.
+
+    A replicated collection is a group of its own, whose key is derived from the members' key and the
+    collection's name. If the members refuse the key within the block, a hint about ``--collection`` is added
+    to the error.
+    """
     key = settings["key"]
     if isinstance(key, Credential):
         if collection is not None:

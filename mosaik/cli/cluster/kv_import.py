@@ -1,4 +1,4 @@
-"""``mosaik kv import``: the move from etcd."""
+"""``mosaik kv import``: copy the keys and leases of an etcd cluster into a `KeyValue` group."""
 
 import os
 from typing import Any, BinaryIO, Final

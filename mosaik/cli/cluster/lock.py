@@ -87,7 +87,10 @@ async def lock(
 async def _run(
     command: Sequence[str], environment: Mapping[str, str], lease: LockLease, tree: ProcessTree
 ) -> int | None:
-    """Return the command's exit status as a shell reports it, or None if the lease was lost first."""
+    """Run the command, and return its exit status as a shell reports it.
+
+    If the lock is lost first, stop the command and its children, and return None.
+    """
     process = tree.start(command, environment)
     exited = asyncio.create_task(asyncio.to_thread(process.wait))
     lost = asyncio.create_task(lease.lost())

@@ -45,15 +45,15 @@ async def purge(
 ) -> int:
     """Erase deleted data from every member of a running group.
 
-    This destroys the history, the events and the cached results, and gives their disk space back. The
-    members rewrite their files one at a time, and go on if this command is interrupted. One that is down
-    does so when it returns.
+    This keeps the current state. It destroys the history of past changes, the events and the cached results
+    of commands, and gives their disk space back. The members rewrite their files one at a time, and go on if
+    this command is interrupted. One that is down does so when it returns.
 
     Exits with status 1 unless the purge is complete, and then prints each obstacle with its remedy: a member
     or former member that has not purged, a file that was not rewritten, or unfinished work.
 
     A continuous backup keeps the erased values for its retention. With --backups, it deletes them as soon as
-    a new base has been read back, and the status is 1 until it has.
+    a new snapshot has been uploaded and read back, and the status is 1 until it has.
     """
     report = await operator.purge_status()
     if not only_status:
@@ -84,7 +84,10 @@ async def _run(operator: Operator, members: int, *, backups: bool) -> PurgeRepor
 
 
 def _format_backup(backup: BackupPurgeReport | None) -> list[str]:
-    """Describe a backup that is no obstacle."""
+    """Return the line that says whether the continuous backup still holds the erased values.
+
+    Return no line if there is no backup, or if the backup keeps the purge from being complete.
+    """
     if backup is not None and backup.erased_at is not None:
         return [
             f"the backup in {backup.url} holds erased values until {format_utc(backup.erased_at)}; "

@@ -25,8 +25,8 @@ _DISTRIBUTE = "copy it to every member, and run `mosaik reload` on each"
 def rotate() -> None:
     """Replace the key of a running group, without downtime.
 
-    Run begin, give the file to every member, and give the clients new credentials. Once status shows
-    that the old key is unused, run finish and then prune.
+    Run `begin`, give the key file to every member, and give the clients new credentials. Once `status` shows
+    that the old key is unused, run `finish` and then `prune`.
     """
 
 
@@ -74,7 +74,7 @@ async def status(operator: Operator, as_json: bool) -> int:
 @with_operator
 @json_option
 async def finish(operator: Operator, as_json: bool) -> None:
-    """Retire the old key for good, and remove the members that have not proved the new one.
+    """Stop accepting the old key for good, and remove the members not known to have the new key.
 
     Clients with the old key or its credentials are disconnected. A removed member joins again once
     it has the new key. The command is refused unless most voters have the new key, and while a
@@ -92,7 +92,7 @@ async def finish(operator: Operator, as_json: bool) -> None:
 @_key_file
 @group_access_option
 def prune(path: Path, allow_group_access: bool) -> None:
-    """Drop the old key from the key file PATH, after finish."""
+    """Drop the old key from the key file PATH, after `mosaik key rotate finish`."""
     new = GroupKey.from_file(path, allow_group_access=allow_group_access).keys[0]
     _rewrite(path, new)
     click.echo(f"{path}: holds only the key {new.fingerprint.short}; copy it to every member")
@@ -102,7 +102,7 @@ def prune(path: Path, allow_group_access: bool) -> None:
 @_key_file
 @group_access_option
 def undo(path: Path, allow_group_access: bool) -> None:
-    """Drop the new key from the key file PATH, before finish.
+    """Drop the new key from the key file PATH, to abandon a rotation that is not finished.
 
     The previous content is kept in another file, because the members refuse the old key if the
     rotation was finished after all.

@@ -59,8 +59,8 @@ async def status(
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
-    and every member has caught up. Problems of calls, timers, tasks, zones, the backup, coming expiries
-    and stores that do not last are shown, but do not count.
+    and every member has caught up. Problems of calls, timers, tasks, zones, the backup, coming expiries and
+    stores on temporary file systems are shown, but do not make it fail.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")
@@ -101,7 +101,10 @@ async def _wait_until_healthy(
 
 
 def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
-    """Return why no further node should be stopped yet, or None."""
+    """Return why the group is not healthy enough to stop another node, or None if it is.
+
+    The group needs at least ``voters`` voters, and every member must have reached the log index ``target``.
+    """
     for problem in report.problems:
         if problem.code not in BACKGROUND_PROBLEMS:
             return problem.message
@@ -118,7 +121,7 @@ def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
 
 
 async def _watch(operator: Operator, *, as_json: bool) -> NoReturn:
-    """Print reports forever. Only the first must succeed, so that the watch outlasts an outage."""
+    """Print the status every second, forever. After the first report, an outage only causes a warning."""
     report: GroupReport | DialError = await operator.status()
     while True:
         if sys.stdout.isatty() and not as_json:

@@ -50,9 +50,10 @@ async def list_tasks(
 ) -> None:
     """List the pending and failed tasks, the oldest first, each with its last error and its traceback.
 
-    A task is scheduled until it is DUE, and then ready until a slot is free. It is blocked behind another of
-    its queue, held after a restore or in safe mode, and unknown if the member's code lacks it. For one that
-    is running, cancelling or failed, DUE says since when. A suspect waits to run alone after lost runs.
+    A task's STATE is "scheduled" until it is DUE, and then "ready" until the leader has room to run it. It is
+    "blocked" behind an earlier task of its queue, "held" after a restore or in safe mode, and "unknown" if
+    the member's code lacks its function. It is "suspect" if leaders vanished during its last runs, and then
+    waits until it can run alone. For a task that is running, cancelling or failed, DUE says since when.
 
     LOST counts the runs in a row during which the leader vanished. Only --json shows long texts in full.
     """
@@ -108,10 +109,10 @@ async def cancel(
 @with_operator
 @json_option
 async def release(operator: Operator, as_json: bool) -> None:
-    """Let the tasks run that are held after a restore or a forced recovery.
+    """Let the tasks run again, which mosaik stops after a restore or a forced recovery.
 
-    They may have run in the earlier cluster, so first cancel those that must not run again. This does not
-    end safe mode.
+    The pending tasks may already have run in the earlier cluster, so first cancel those that must not run
+    again. Nodes that were started with --safe-mode still run no task.
     """
     was_held = await operator.tasks.release()
     text = "released the tasks" if was_held else "no restore or recovery holds the tasks"
@@ -123,7 +124,7 @@ async def release(operator: Operator, as_json: bool) -> None:
 @click.argument("name")
 @json_option
 async def pause(operator: Operator, name: str, as_json: bool) -> None:
-    """Start no task of the function NAME. Runs go on, and commands can still enqueue."""
+    """Stop starting tasks of the function NAME. Running tasks continue, and commands can still add tasks."""
     is_change = await operator.tasks.pause(name)
     text = f"paused {name}" if is_change else f"{name} is paused already"
     print_result({"paused": is_change}, text, as_json=as_json)
@@ -134,7 +135,10 @@ async def pause(operator: Operator, name: str, as_json: bool) -> None:
 @click.argument("name")
 @json_option
 async def resume(operator: Operator, name: str, as_json: bool) -> None:
-    """Let the tasks of the function NAME start again, after a pause or after it has killed leaders."""
+    """Let the tasks of the function NAME start again.
+
+    Use this after `mosaik task pause`, or after mosaik has paused the function because it crashed leaders.
+    """
     is_change = await operator.tasks.resume(name)
     text = f"resumed {name}" if is_change else f"{name} is not paused"
     print_result({"resumed": is_change}, text, as_json=as_json)

@@ -1,4 +1,7 @@
-"""``mosaik timer``: list, retry and cancel the timers and backfills of a `Machine`."""
+"""``mosaik timer``: list, retry and cancel the timers and backfills of a `Machine`.
+
+A timer runs a command at a later time. A backfill visits every row of an attribute in the background.
+"""
 
 from datetime import UTC, datetime
 from typing import Final
@@ -20,7 +23,9 @@ limit_option: Final = click.option(
 def timer() -> None:
     """List, retry and cancel the timers and backfills of a Machine.
 
-    All need a quorum. If a timer kills each leader, first start the nodes with --safe-mode.
+    A timer runs a command at a later time, and a backfill visits every row of an attribute in the background.
+    All these commands need a quorum. If a timer's command crashes each new leader, first start the nodes with
+    --safe-mode, in which no timer runs.
     """
 
 
@@ -71,5 +76,5 @@ async def retry(operator: Operator, key: str, as_json: bool) -> int:
 
 
 def format_due(time_ms: int, timespec: str = "milliseconds") -> str:
-    """Format a log time in UTC."""
+    """Format a time in Unix milliseconds as ISO 8601, in UTC."""
     return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec=timespec)

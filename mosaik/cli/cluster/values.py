@@ -34,7 +34,10 @@ def format_value(value: object, of: Any = Any, *, indent: int | None = None) -> 
 
 
 def _simplify(value: Any) -> Any:
-    """Replace what msgspec does not support, and attrs objects, whose private fields it would drop."""
+    """Return a copy of a value in which objects that msgspec cannot convert are dicts, lists or text.
+
+    Objects of attrs classes become dicts too, because msgspec would drop their private fields.
+    """
     cls: Any = value.__class__
     if cls is Masked or is_text_class(cls):
         return str(value)

@@ -27,6 +27,7 @@ def log() -> None:
     """Inspect, copy, back up and restore a stopped node's logs.
 
     Identify a store by its URL, such as sqlite:///var/lib/app/raft.db, or by a backend name with
-    --data-dir, such as `sqlite --data-dir /var/lib/app`. For a running node, use `mosaik node`.
+    --data-dir, such as `sqlite --data-dir /var/lib/app`. For a running node, use `mosaik member inspect` or
+    `mosaik backup`.
     """
     print_admin_warnings()

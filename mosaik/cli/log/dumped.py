@@ -38,7 +38,8 @@ UNRECORDED: Final = Attributes(Rows(), MachineSpec())
 class DumpedLog(NamedTuple):
     """A log for ``mosaik log dump`` to print.
 
-    ``read`` takes the first and the last index to read. ``base`` is the snapshot of a pruned log.
+    ``read`` yields the entries between a first and a last index. If the start of the log was pruned, ``base``
+    is the snapshot that replaces it, and ``read_base`` yields that snapshot's bytes.
     """
 
     read: Callable[[int | None, int | None], Iterator[Item]]
@@ -50,7 +51,7 @@ class DumpedLog(NamedTuple):
 def open_logs(
     source: str, data_dir: Path | None, snapshots: str | None
 ) -> Generator[dict[bytes, Callable[[], DumpedLog]]]:
-    """Open a backup or a store, and give what opens the log of each group."""
+    """Open a backup file or a store, and yield a dict from each group id to a function that opens its log."""
     if os.path.isfile(source) and is_backup(path := Path(source)):
         yield {log.group: partial(_in_backup, log) for log in check_backup(path).readers}
         return
@@ -116,11 +117,14 @@ class ChangedRows:
 
     @property
     def recorded(self) -> Attributes:
-        """The `Attributes` with which to decode and mask the call and the result of the last entry."""
+        """The `Attributes` that decode the last entry's call and result, and mask the secrets in them.
+
+        They follow the schema that the log had recorded at that entry.
+        """
         return self._replay.attributes if self._replay else self._of_base
 
     def of(self, entry: Entry[Any]) -> list[RowChange] | None:
-        """Return the changes of the next entry, or None if the state before it is not at hand."""
+        """Apply the next entry and return the rows that it changes, or None if their state is unknown."""
         if self._has_failed or entry.index <= self._covered:
             return None
         if self._replay is None and not _is_of_machine(entry):

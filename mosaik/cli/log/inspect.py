@@ -42,7 +42,7 @@ def inspect(url: str, data_dir: Path | None, as_json: bool) -> None:
     Reads only the metadata and the end of each log; `mosaik log verify` reads every entry. Changes no
     entry, term or vote, but the storage engine may run its crash recovery.
 
-    Exits with status 1 if a log is corrupt or quarantined.
+    Exits with status 1 if a log is corrupt, or quarantined (its replica no longer votes or replicates).
     """
     report = inspect_store(url, data_dir=data_dir)
     if as_json:

@@ -66,7 +66,7 @@ def _consequences(plan: ResetPlan) -> Iterator[str]:
 
 
 def describe_log(log: StoredLogReport, *, with_snapshot: bool = True) -> str:
-    """Say what is lost with a log."""
+    """Describe the entries, the snapshot and the vote that are lost if this log is discarded."""
     if not log.peer:
         return f"an unreadable log ({log.corruption})"
     pruned = log.last_pruned.index if log.last_pruned else 0

@@ -110,7 +110,10 @@ def copy(
 
 
 def _source_defaults_to_configured(command: Callable[..., None]) -> Callable[..., None]:
-    """Take a single argument for the file, unless it names a store."""
+    """Decorate a command with the arguments ``[URL] FILE``, so that URL defaults to the configured store.
+
+    A single argument is the file. If it looks like a store instead, that is a usage error.
+    """
 
     @wraps(command)
     def run(url: tuple[str, ...], file: str, **options: Any) -> None:
@@ -188,7 +191,10 @@ _REWIND_WARNING: Final = (
 
 
 def _store_defaults_to_configured(command: Callable[..., None]) -> Callable[..., None]:
-    """Take a single argument for the backup. Click would take it for the store."""
+    """Decorate a command that takes ``BACKUP... [STORE]``, so that STORE defaults to the configured store.
+
+    A single argument is the backup, although Click assigns it to STORE.
+    """
 
     @wraps(command)
     def run(sources: tuple[str, ...], url: str, **options: Any) -> None:
@@ -257,8 +263,8 @@ def restore(
     as a new replica, and votes only after the leader has promoted it.
 
     --until names the last entry to keep, or a time such as 2026-03-01T14:30:00Z. The command first says what
-    it will leave out, and refuses a point that the backup lacks. Revoked credentials and retired keys
-    stay so.
+    it will leave out, and refuses a point that the backup lacks. Revoked credentials and replaced group keys
+    stay invalid.
 
     Use --new-cluster on one host only, and start the others empty. The new cluster refuses commands until it
     has once had bootstrap_expect durable members. It runs no task of a Machine until `mosaik task release`.

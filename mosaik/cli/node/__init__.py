@@ -55,7 +55,7 @@ def node(
     """Run a node of the configured groups until SIGTERM or SIGINT.
 
     The options override the configuration file. `mosaik reload` or SIGHUP reloads the
-    group key, the ticket and the issuer's keys.
+    group key, the node's ticket (a signed token that admits it to a group), and the keys that verify tickets.
 
     With a COMMAND, such as `mosaik node -- gunicorn app:app`, run it beside the node, forward signals to
     it, and exit with its status. Its clients need no configuration. A reload then also checks and

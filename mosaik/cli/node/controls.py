@@ -37,7 +37,7 @@ def working_directory() -> str:
 
 
 class Controls:
-    """The source of the requests to stop or reload a node.
+    """The base class of the objects that receive the requests to stop or reload a node.
 
     The implementations are `SignalControls` and the supervisor in `mosaik.cli.node.host.member`.
 
@@ -46,11 +46,12 @@ class Controls:
     Attributes:
         load: Reads the configuration again.
         config: The configuration at the start.
-        files: The code that runs.
+        files: The source files of the code that runs.
         stop: Set to stop the node.
         is_shutdown: Whether ``leave_on_shutdown`` applies to the stop. The setting does not apply to a
             restart.
-        witness_files: The directory that the node shares with its workers, if it has any.
+        witness_files: The directory in which the node publishes its Raft term for the application's worker
+            processes, if it has any.
     """
 
     def __init__(self, load: Callable[[], Config], directory: str) -> None:
@@ -63,7 +64,7 @@ class Controls:
         self.witness_files: WitnessFiles | None = None
 
     def listen(self) -> None:
-        """Begin to take requests, on the running loop."""
+        """Begin to accept requests to stop and to reload, on the running event loop."""
         raise NotImplementedError
 
     async def before_start(self) -> None:
@@ -71,15 +72,18 @@ class Controls:
         await run_in_thread(self.files.scan)
 
     async def accompany(self, groups: Sequence[Group[Any, Any, Any]]) -> None:
-        """Run beside the joined groups until cancelled."""
+        """Do this object's background work once the node has joined its groups, until cancelled."""
         raise NotImplementedError
 
     async def after_start(self, reload_keys: ReloadKeys) -> None:
-        """Say that the stores are open, and carry out reloads until cancelled."""
+        """Tell the parent process that the stores are open, and then carry out reloads until cancelled."""
         raise NotImplementedError
 
     def changed_code(self) -> str | None:
-        """Return where the code on disk differs from the code that runs, if it does. This call blocks."""
+        """Return the path of a source file that has changed since it was imported, or None. This call blocks.
+
+        Return "the configuration" if that now names another machine or setup function, or cannot be read.
+        """
         if changed := self.files.scan():
             return min(changed)
         with suppress(ConfigError, OSError):
@@ -96,7 +100,7 @@ def _code_names(config: Config) -> list[str | None]:
 
 
 class SignalControls(Controls):
-    """Controls a node without a command, by signals and by ``mosaik reload``."""
+    """Stops and reloads a ``mosaik node`` without ``-- COMMAND``, on signals and on ``mosaik reload``."""
 
     def __init__(self, load: Callable[[], Config], config_file: str | None) -> None:
         super().__init__(load, working_directory())

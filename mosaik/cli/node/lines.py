@@ -72,7 +72,10 @@ class LineWriter:
 
 
 class BackgroundHandler(logging.Handler):
-    """Logs through a `LineWriter`. While that is far behind, records are dropped and counted."""
+    """A log handler that writes from a background thread, so that a stalled output cannot block the node.
+
+    While 4 MiB are waiting to be written, further records are dropped. Their number is logged afterwards.
+    """
 
     def __init__(self, descriptor: int, *, is_journal: bool = False) -> None:
         super().__init__()

@@ -1,10 +1,10 @@
-"""The default quota that ``mosaik node`` gives a `KeyValue` store, so that the store fits in memory.
+"""The default quota (size limit) that ``mosaik node`` gives a `KeyValue` store, so that it fits in memory.
 
 Theory of operation
 -------------------
-A member never refuses a put by its own memory, because all members must decide alike. The default quota is
-replicated state, which a command sets. It applies while no operator has set a quota, and only to the commands
-that follow it in the log.
+A member never refuses a put because of its own memory, because all members must decide alike. The default
+quota is replicated state, which a command sets. It applies while no operator has set a quota, and only to the
+commands that follow it in the log.
 
 Each member works out the quota that fits its own memory. The default is the largest that fits a majority of
 the voters, since those keep the group running. So a small node that joins for a while cannot make the store
@@ -14,7 +14,8 @@ what its application needs.
 Any voter may propose the default. If some voters do not answer, it changes the default only as far as all
 their possible answers require. So two voters never undo each other's change.
 
-An empty store gets none. A command would keep two clusters that have bootstrapped separately from merging.
+An empty store gets no default quota, because the command that sets it would keep two clusters that have
+bootstrapped separately from merging.
 """
 
 import asyncio
@@ -61,7 +62,7 @@ def fitting_quota(limits: Sequence[MemoryLimit], stores: int, *, is_log_in_memor
 
 
 async def keep_default_quotas(groups: Sequence[Group[Any, Any, Any]]) -> None:
-    """Keep the default quotas of a node's `KeyValue` groups fitting, until cancelled."""
+    """Keep each `KeyValue` group's default size limit fitted to its voters' memory, until cancelled."""
     runs = [group._running for group in groups]  # pyright: ignore[reportPrivateUsage]
     # A subclass that numbers its own versions lacks the command.
     stores = [each for each in runs if each.machine.command_type is KeyValueCommand]
@@ -124,7 +125,11 @@ def _voters(running: RunningGroup) -> list[bytes]:
 
 
 def choose_quota(fits: Sequence[int | None], current: int) -> int:
-    """Return the default quota, given what fits each voter. 0 means no limit, and None is unknown."""
+    """Return the largest quota in bytes that fits a majority of the voters. A quota of 0 means no limit.
+
+    ``fits`` has the quota that fits each voter's memory, or None if a voter has not reported it. The
+    ``current`` quota is changed only as far as every possible value of the missing reports would require.
+    """
     if not fits:
         return current
 

@@ -67,7 +67,7 @@ class Result(msgspec.Struct, frozen=True):
         return self.outcome in (Outcome.DEPLOYED, Outcome.UNCHANGED)
 
     def despite(self, problems: Sequence[str]) -> "Result":
-        """Add what else went wrong. With any such problem, the reload is no success."""
+        """Return this result with messages about further problems. Any problem makes a success fail."""
         outcome = Outcome.FAILED if problems and self.is_success else self.outcome
         return Result(outcome, "\n".join([*problems, self.message]))
 
@@ -79,12 +79,18 @@ DENIED: Final = Result(
 
 
 def home_of(data_dir: str | None, config_file: str | None) -> Path:
-    """Return the path by which a node with these settings is found."""
+    """Return the path that identifies a node on this host, from which its reload socket gets its name.
+
+    That is its data directory, or else its configuration file, or else the working directory.
+    """
     return Path(data_dir or config_file or os.curdir).resolve()
 
 
 def socket_name(home: Path) -> str:
-    """Return the name of a node's socket. Raises `OSError` if its home does not exist."""
+    """Return the name of a node's reload socket, given the result of `home_of`.
+
+    Raises `OSError` if that path does not exist.
+    """
     # Containers that share a network may have one path for different directories. An editor replaces a file.
     status = (home.parent if is_file(home) else home).stat()
     identity = b"%d:%d:%b" % (status.st_dev, status.st_ino, bytes(home))
@@ -125,14 +131,17 @@ class Reloads:
         return self._requested.is_set()
 
     def request(self, *, is_explicit: bool = True) -> None:
-        """Ask for a reload whose result goes only to the log."""
+        """Ask for a reload without waiting for it, so that its result is only logged.
+
+        ``is_explicit`` is False if ``--reload`` has noticed an edit, and True if a user has asked.
+        """
         self._is_explicit |= is_explicit
         self._requested.set()
 
     def listen(self) -> OSError | None:
-        """Try to listen, and return why not.
+        """Try to open the socket for ``mosaik reload``. Return the error if that fails, or else None.
 
-        The data directory may not exist yet, or a predecessor may have the name.
+        The data directory may not exist yet, or the node's previous process may still use the socket's name.
         """
         if self._listener is None and local_socket.HAS_LOCAL_SOCKETS:
             try:
@@ -142,10 +151,11 @@ class Reloads:
         return None
 
     async def serve(self, reload: Callable[[bool], Awaitable[Result | None]]) -> None:
-        """Carry out the requests until cancelled.
+        """Call ``reload`` for the requests that arrive, one call at a time, until cancelled.
 
-        ``reload`` is told whether one was explicit. If another `is_requested`, it may return None, and
-        its callers then get the result of that one.
+        Its argument is True if a user has asked, and False if only ``--reload`` has noticed an edit. If
+        another request is already waiting, ``reload`` may return None. The waiting callers then get the
+        result of the next reload.
         """
         accepting = asyncio.create_task(self._accept())
         try:

@@ -70,9 +70,12 @@ def dump(machine: str) -> None:
 def check(machine: str, against: Path | None, as_json: bool, **connection: Any) -> int:
     """List how the code differs from a schema file, or from the running group.
 
-    A change is free, an addition that can be used once every member has it, possible if the stored data fits,
-    or needs a mark, without which a node refuses the code. Only a file has the queries, and only a group has
-    timers, pending tasks and rows. If a change needs data that fits, a member checks the rows.
+    Each change gets one of four verdicts. "free" needs nothing. An "addition" can be used once every member
+    has it. "if data fits" is possible if the stored values fit the new types. "needs mark" means that a node
+    refuses the code until you edit it as the message says, for example by marking the change with a version.
+
+    Queries are compared only with a file. Timers, pending tasks and rows are compared only with a group. If a
+    change needs data that fits, a member checks the rows.
 
     Exits with status 0 if the code can be deployed, 1 if not, and another if nothing could be compared.
     """
@@ -113,7 +116,7 @@ async def _fetch_changes(
 
 
 async def fetch_changes(operator: Operator, kind: MachineKind) -> list[SchemaChange]:
-    """Return the changes of a machine from what the operator's group has recorded."""
+    """Return how a machine's code differs from the schema that the running group has recorded in its log."""
     recorded = await fetch_schema(operator, ())
     # Looking for timers and tasks reads all of them, so ask for that only if it matters.
     if removed := removed_commands(kind, recorded.spec):

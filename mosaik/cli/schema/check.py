@@ -1,4 +1,8 @@
-"""The changes that ``mosaik schema check`` lists. Every verdict on a spec is the node's own."""
+"""Finds the schema changes that ``mosaik schema check`` lists.
+
+The verdict on a change comes from the same code with which a node compares its machine with the schema that
+the log records (the `MachineSpec`).
+"""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -34,7 +38,7 @@ _SCOPES: Final = {
 
 
 def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]:
-    """Return the changes of a machine since the code from which a file was dumped."""
+    """Return how a machine's code differs from the schema in a file that ``mosaik schema dump`` wrote."""
     spec = file.spec()
     if other := _other_machine(kind, spec, f"{file.machine} in the file"):
         return [other]
@@ -46,7 +50,7 @@ def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]
 
 
 def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[SchemaChange]:
-    """Return the changes of a machine from what a running group has recorded."""
+    """Return how a machine's code differs from the schema that a running group has recorded."""
     if other := _other_machine(kind, recorded.spec, f"the group's {recorded.machine}"):
         return [other]
     changes = _compare(kind, recorded.spec, recorded.earlier)
@@ -69,7 +73,11 @@ def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[Sche
 
 
 def judge_rows(misfit: str, *, migrates: bool) -> SchemaChange:
-    """Return the answer to "if data fits", given the first row that does not fit, or ""."""
+    """Return the verdict on whether the stored rows fit the narrower types of the new code.
+
+    ``misfit`` describes the first row that does not fit, and is empty if all rows fit. Such a row prevents
+    the deploy, unless the code ``migrates`` to a new version and so can convert the row.
+    """
     if not misfit:
         return SchemaChange(Verdict.NARROWING, "the rows were checked, and all of them fit now")
     if migrates:
@@ -81,7 +89,7 @@ def judge_rows(misfit: str, *, migrates: bool) -> SchemaChange:
 def _refuse_undeclared(
     prefix: str, schema: RowSchema, stored: list[str]
 ) -> Iterator[tuple[str, SchemaChange]]:
-    """Yield the subject and the refusal of each attribute that has data, and that the code lacks."""
+    """Yield a name and a refusal for each attribute that has stored data, but is missing from the code."""
     for name, attribute in schema.stored.attributes.items():
         if name in stored and name not in schema.code.attributes and attribute.index is None:
             subject = f"attribute {prefix}{attribute.label or name}"
@@ -103,7 +111,10 @@ def _refuse_removal(removal: str, name: str, holder: str) -> SchemaChange:
 
 
 def removed_commands(kind: MachineKind, spec: MachineSpec) -> list[str]:
-    """Name the recorded commands and tasks that a `Machine` does not declare, not even as retired."""
+    """Return the names of the commands and tasks that the recorded schema has, but a `Machine`'s code lacks.
+
+    A command that the code still declares as retired is not included.
+    """
     if (runner := runner_of(kind.machine)) is None or not kind.code.describes(spec):
         return []
     declared = {each.method.name for each in runner.definition.commands.values()}

@@ -1,7 +1,8 @@
-"""The file that ``mosaik schema dump`` writes.
+"""The schema file that ``mosaik schema dump`` writes.
 
-It has the structure of a `MachineSpec`, so a node and the check compare the same. Defaults are free to
-change, and the file shows them only as text.
+The file has the same structure as a `MachineSpec`, which is the schema that a group records in its log. So
+``mosaik schema check`` compares the same things as a node does. Default values may change freely, and the
+file shows them only as text.
 """
 
 import json
@@ -64,14 +65,14 @@ class SchemaFile(
     defaults: dict[str, dict[str, Any]] = {}
 
     def spec(self) -> MachineSpec:
-        """Return the spec that a group of this code would have, without the values of its defaults."""
+        """Return the schema as a group with this code would record it, but without the default values."""
         commands = tuple(sorted(self.commands.items()))
         spec = MachineSpec(self.version, bytes.fromhex(self.signature), commands)
         return spec if self.schema is None else with_contents(spec, SpecContents(self.schema))
 
 
 def describe_machine(kind: MachineKind) -> SchemaFile:
-    """Return the contents of the file for a machine."""
+    """Return the contents of the schema file for a machine."""
     code, runner = kind.code, runner_of(kind.machine)
     spec = code.declaration or code.spec(code.version)
     described = SchemaFile(
@@ -92,7 +93,7 @@ def describe_machine(kind: MachineKind) -> SchemaFile:
 
 
 def format_file(described: SchemaFile) -> str:
-    """Return the text of a file. It is ASCII, so that it does not depend on the locale."""
+    """Return the text of a schema file. It is ASCII, so that it does not depend on the locale."""
     return _format(msgspec.to_builtins(described), "", "")
 
 

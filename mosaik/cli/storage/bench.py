@@ -51,9 +51,9 @@ def bench(stores: Sequence[str], directory: Path, seconds: float, as_json: bool)
     backends such as sqlite, URLs such as 'rocksdb://?write_buffer=64MiB' or postgresql://host/db, and
     classes as module:Class. In a URL, {name} stands for a random name.
 
-    A store that holds data is refused. The temporary stores are removed, also after Ctrl-C; a second
-    one does not wait for a store that hangs. On a server the tables stay, and a plugin keeps the state
-    record of an empty store. A role that may not delete from mosaik_stores leaves one row there.
+    A store that holds data is refused. The temporary stores are removed, also after Ctrl-C; a second Ctrl-C
+    does not wait for a store that hangs. On a server the tables stay, and a plugin keeps the state record of
+    an empty store. A role that may not delete from mosaik_stores leaves one row there.
 
     Exits with status 1 if no store was measured, or one could not be removed.
     """
@@ -67,7 +67,7 @@ def bench(stores: Sequence[str], directory: Path, seconds: float, as_json: bool)
 
 
 def measure(stores: Sequence[str], directory: Path, seconds: float) -> Comparison:
-    """Run the benchmark with a progress bar. Ctrl-C ends it after the current turn."""
+    """Run the benchmark with a progress bar. Ctrl-C ends it once the measurement in progress has finished."""
     names = dict(map(_url_and_name, stores))
     with (
         deferring_interrupt() as raise_if_interrupted,

@@ -1,4 +1,4 @@
-"""``mosaik storage check``: run the conformance tests on a backend."""
+"""``mosaik storage check``: run the conformance tests, which are called rules, on a backend."""
 
 from __future__ import annotations
 
@@ -84,8 +84,8 @@ def check(
     """Run the conformance tests on a backend, and print a report card.
 
     URL is a backend name such as sqlite, or a template such as 'lmdb://{dir}/raft?map_size=1GiB' or
-    'postgresql://host/db?store={name}'. Each rule creates its own stores, replacing {dir} with an
-    empty directory and {name} with a unique name. To test a Storage class whose constructor takes a
+    'postgresql://host/db?store={name}'. Each test, called a rule, creates its own stores, replacing {dir}
+    with an empty directory and {name} with a unique name. To test a Storage class whose constructor takes a
     path, pass module:Class instead. The module may be in the working directory.
 
     With --server, each store gets a server of its own. The command must stay in the foreground, keep
@@ -168,7 +168,10 @@ def check(
 
 @contextmanager
 def _locating_errors() -> Generator[None]:
-    """Name the step and the store's line if the store raises before the rules, which report their own."""
+    """Add the location in the store's code to an error that the store raises before any rule has run.
+
+    Errors within a rule do not need this, because the rule reports them itself.
+    """
     from mosaik.testing.storage.errors import related_errors
 
     try:
@@ -215,7 +218,10 @@ def _select_rules(only: Sequence[str]) -> Sequence[Rule]:
 
 
 def _explanations(card: ReportCard) -> Generator[str]:
-    """Yield each reason once, below the rules that did not pass for it. Failures come last."""
+    """Yield the lines that explain why rules did not pass. Rules with the same reason share one explanation.
+
+    The rules that failed come last.
+    """
     from mosaik.testing.storage import RuleOutcome
     from mosaik.testing.storage.report_card import NOT_SELECTED
 

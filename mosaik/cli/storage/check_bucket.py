@@ -1,4 +1,4 @@
-"""``mosaik storage check s3://...``: run the rules for snapshot stores on a bucket."""
+"""``mosaik storage check s3://...``: run the conformance tests (rules) for snapshot stores on a bucket."""
 
 import inspect
 import json
@@ -34,7 +34,7 @@ class _Result(NamedTuple):
 
 
 class _Bucket(SnapshotStoreConformance):
-    """The rules, each of which gets a new prefix below a URL."""
+    """Runs the conformance tests for snapshot stores on a bucket, each under a new prefix of the URL."""
 
     def __init__(self, url: StorageURL) -> None:
         self._url = url
@@ -65,7 +65,7 @@ async def _delete_all(store: SnapshotStore) -> None:
 
 
 def check_bucket(url: str, *, as_json: bool) -> None:
-    """Print the report card of an S3 server, and exit with status 1 if a rule fails."""
+    """Test an S3 server as a snapshot store, print the results, and exit with status 1 if a test fails."""
     public_url = open_snapshot_store(url, data_dir=None).url
     bucket = _Bucket(StorageURL.parse(url))
     tests = [name for name in vars(SnapshotStoreConformance) if name.startswith("test_")]

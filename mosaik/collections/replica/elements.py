@@ -30,10 +30,11 @@ _ORDERED: Final = (
 
 
 class Elements(Generic[T]):
-    """The codec of a collection's values. Equal values get equal bytes in every process.
+    """Encodes and decodes a collection's values. Equal values get equal bytes in every process.
 
-    `shape` describes the encoding for the collection's signature. `decode` returns a new object. A type that
-    cannot be encoded, or would decode to unequal values, raises `ConfigError`.
+    `shape` describes the encoding. It goes into the group's id, so only nodes with the same types share a
+    collection. `decode` returns a new object. A type that cannot be encoded, or would decode to unequal
+    values, raises `ConfigError`.
     """
 
     def __init__(self, of: TypeOf[T]) -> None:
@@ -75,7 +76,7 @@ class Elements(Generic[T]):
         return sorted(encoded) if isinstance(values, set | frozenset) else encoded
 
     def probe(self, value: Any) -> bytes:
-        """Encode a value for a lookup. For one of another type, return bytes that match nothing."""
+        """Encode a value for a lookup. If the value has the wrong type, return bytes that match no item."""
         try:
             return self.encode(value)
         except CodecError:

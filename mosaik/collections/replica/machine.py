@@ -56,11 +56,14 @@ class Contents(ABC):
 
     @abstractmethod
     def frozen_rows(self) -> Iterator[Any]:
-        """Return one row per item. Later commands do not change the rows, and any thread may read them."""
+        """Return an iterator over the current items in their encoded form, as a snapshot stores them.
+
+        Later commands do not affect the iterator, and any thread may read it.
+        """
 
     @abstractmethod
     def load(self, rows: list[Any]) -> None:
-        """Append rows of a snapshot."""
+        """Append items that were read from a snapshot, in the form that `frozen_rows` yields."""
 
     @abstractmethod
     def free(self) -> None:
@@ -68,7 +71,10 @@ class Contents(ABC):
 
 
 class Write(msgspec.Struct, Generic[R_co], frozen=True, array_like=True):
-    """A command with a result of type `R_co`. Tags and field order are part of the log format."""
+    """The base class of the commands that change a collection. `R_co` is the type of the result.
+
+    A subclass's msgspec tag and the order of its fields are part of the log format.
+    """
 
     def apply(self, contents: Any, /) -> R_co:
         """Change the contents and return the result."""
@@ -76,9 +82,10 @@ class Write(msgspec.Struct, Generic[R_co], frozen=True, array_like=True):
 
 
 class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
-    """A state machine over `Contents`. Its only query, None, returns their version.
+    """The state machine that applies commands to one collection's `Contents`.
 
-    `create` returns empty contents. Handles read the contents in `visible`.
+    Its only query is the value None, which returns the version of the contents. `create` returns empty
+    contents. The collection classes, such as `Dict`, read the contents from the attribute `visible`.
     """
 
     def __init__(self, signature: Digest, create: Callable[[], S]) -> None:

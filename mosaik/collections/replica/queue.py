@@ -147,7 +147,10 @@ class Clear(Write[int], frozen=True, tag=9):
 
 
 class Queue(Contents):
-    """At most `capacity` items, if given, with unique keys, ordered by priority and then by arrival."""
+    """The contents of a `PriorityQueue`: items with unique keys, sorted by priority and then by arrival.
+
+    If `capacity` is not None, the queue holds at most that many items.
+    """
 
     command_type = (
         Insert | SetPriority | SetValue | Exchange | Remove | RemoveMany | RemoveRange | Pop | Clear
@@ -167,7 +170,10 @@ class Queue(Contents):
         return None if row is None else row[2]
 
     def position(self, priority: bytes, arrival: float) -> int:
-        """Return the number of rows that sort before a priority and an arrival number."""
+        """Return the index in the sorted queue at which an item with this priority and arrival belongs.
+
+        ``arrival`` is the sequence number that orders the items of one priority.
+        """
         bound: Any = (self._decode(priority), arrival)
         return self.order.bisect_left(bound)
 

@@ -38,7 +38,10 @@ class RemoveMany(Write[int], frozen=True, tag=3):
 
 
 class Exchange(Write[bool], frozen=True, tag=4):
-    """`Put` the new value if the current one is the expected one. The result is True if it was."""
+    """Store `new` if the key's value equals `expected`. The result is True if it did.
+
+    In both fields, None means that the key is absent.
+    """
 
     key: bytes
     expected: bytes | None
@@ -81,7 +84,7 @@ class PopLast(Write[tuple[bytes, bytes] | None], frozen=True, tag=7):
 
 
 class Table(Contents):
-    """Encoded values by encoded key, in insertion order."""
+    """The contents of a collection as a dict from encoded keys to encoded values, in insertion order."""
 
     command_type = Put | PutMany | RemoveMany | Exchange | Clear | SetDefault | PopLast
     row_type = tuple[bytes, bytes]

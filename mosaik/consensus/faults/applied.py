@@ -1,7 +1,8 @@
-"""Holding on to what a process has applied, after it has reopened its store.
+"""Stops a replica if an entry that it has applied is lost for the whole group after its store was reopened.
 
-The rules for a suspect tail bring a lost entry back if a member has it. The replica stops if no member
-has, or if a leader would replace it, as one elected by voters that restarted on rolled-back stores may.
+A reopened store may lack entries that the process has applied. The rules of `corrupt_tail` bring such an
+entry back if a member has it. The replica stops if no member has it, or if a leader would replace it. A
+leader may do that if it was elected by voters that restarted on rolled-back stores.
 """
 
 from mosaik.consensus.inputs import RecoveredState
@@ -36,7 +37,10 @@ def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) ->
 
 
 def require_holder(core: Core) -> None:
-    """Raise `ClusterLost` if no member has the entry. Call it first in a step, after replies have left."""
+    """Raise `ClusterLost` if neither this log nor any member has the last entry that this process applied.
+
+    Call it at the start of a step, when the replies of the previous step have been sent.
+    """
     state = core.applied
     if state.entry is None or state.entry.index <= core.log.last_index:
         return
@@ -45,7 +49,10 @@ def require_holder(core: Core) -> None:
 
 
 def require_unchanged(core: Core) -> None:
-    """Raise `ClusterLost` if the log continues without the entry, before that is written or acknowledged."""
+    """Raise `ClusterLost` if the log has dropped or replaced the last entry that this process applied.
+
+    Call it before the change is written or acknowledged.
+    """
     applied, log = core.applied.entry, core.log
     if applied is None:
         return

@@ -1,4 +1,4 @@
-"""Recovery from a suspect tail: entries at the end of the log that can no longer be read.
+"""Recovery from a *suspect tail*: unreadable entries at the end of the log, which may have been committed.
 
 Theory of operation
 -------------------
@@ -46,7 +46,9 @@ def on_start(core: Core, recovered: RecoveredState) -> None:
 
 
 def check_repaired(core: Core) -> None:
-    """Clear the suspect state once the log again has every entry that this replica acknowledged.
+    """Let the replica count towards quorums again, once the leader has replaced its unreadable entries.
+
+    The log must again have every entry that this replica acknowledged.
 
     A committed entry of an earlier term precedes the first entry of the current term (Leader Completeness).
     So it is enough to match the leader up to an entry of the current term. The exception is a tail that was
@@ -82,16 +84,20 @@ def _has_committed_entries(core: Core, candidate: Replica, request: RequestVote)
 
 
 def _was_learner(core: Core) -> bool:
-    """Return True if this replica was a learner throughout the tail, so that its copy never counted."""
+    """Return True if this replica had no vote when the unreadable entries were written.
+
+    Its copy of them then never counted towards a commit.
+    """
     voters = core.recovery.tail_voters
     return bool(voters) and core.me not in voters and not core.is_voter
 
 
 def _has_led_since(core: Core, request: RequestVote) -> bool:
-    """Return True if the candidate led the term in which the tail was acknowledged, or a later one.
+    """Return True if the candidate was leader when the unreadable entries were acknowledged, or later.
 
-    This helps when the length of the tail is unknown and the maximum is assumed. It holds only within the
-    leader's process: after a restart its log may end before entries that its followers acknowledged.
+    A leader has all entries that were committed up to its term. This helps when the length of the tail is
+    unknown and the maximum is assumed. It holds only within the leader's process: after a restart its log may
+    end before entries that its followers acknowledged.
     """
     return request.last_led_term >= core.recovery.ack_term
 
@@ -115,10 +121,11 @@ def _lacks_only_uncommitted(core: Core, candidate: Replica, last: Cursor) -> boo
 
 
 def _needs_log_end(core: Core, candidate: Replica) -> bool:
-    """Return True if the candidate should enter a new term, so that its log end becomes evidence.
+    """Return True if a candidate should get a pre-vote only so that it enters a new term.
 
-    Granting a pre-vote is harmless. It is done once per candidate, or else two voters that cannot elect a
-    leader would increase their term without end.
+    Only from a later term does the end of its log show whether the unreadable entries can have been
+    committed. Granting a pre-vote is harmless. It is done once per candidate, or else two voters that cannot
+    elect a leader would increase their term without end.
     """
     return candidate in core.recovery.tail_voters and candidate not in core.recovery.log_ends
 
@@ -148,7 +155,10 @@ def _current_term_of(request: RequestVote) -> int:
 
 
 def _highest_possible_commit(core: Core) -> int:
-    """Return the highest index that a majority may have stored. An unknown log may have the whole tail."""
+    """Return the highest index that a majority of the voters may have stored.
+
+    A voter whose log is unknown is assumed to have all the entries that are unreadable here.
+    """
     voters, log_ends = core.recovery.tail_voters, core.recovery.log_ends
     ends = {voter: log_ends[voter].index if voter in log_ends else core.suspect for voter in voters}
     return committed_index(voters, ends)

@@ -55,7 +55,10 @@ def is_below_acked(core: Core, replica: Replica, term: int, last_index: int) -> 
 
 
 def latest_incarnation(core: Core, replica: Replica) -> int:
-    """Return the latest known incarnation of the replica's store; 0 if none is known."""
+    """Return the highest known number of times that the replica's store has erased its log; 0 if unknown.
+
+    That number is the `incarnation` in a replica's id. It decreases only if the store is rolled back.
+    """
     known = (*core.acked_positions, *(member.replica for member in core.configuration.members))
     return max((each.incarnation for each in known if each[:2] == replica[:2]), default=0)
 
@@ -74,14 +77,14 @@ def is_suspected(core: Core, replica: Replica) -> bool:
 def challenge(core: Core, replica: Replica) -> None:
     """Send a replica that is suspected of a rollback the log position that it once acknowledged.
 
-    The replica then either quarantines itself or sends a newer status.
+    The replica then either finds that it was rolled back and stops taking part, or sends a newer status.
     """
     acked = core.acked_positions.get(replica, Cursor())
     core.send(replica, RolledBack(acked, latest_incarnation(core, replica)))
 
 
 def on_rolled_back(core: Core, sender: Replica, message: RolledBack) -> None:
-    """Check a peer's claim that this store was rolled back, and quarantine the store if it is true."""
+    """Check a peer's claim that this store was rolled back, and stop taking part if the claim is true."""
     acked = message.acked
     if message.incarnation > core.me.incarnation:
         core.quarantine(

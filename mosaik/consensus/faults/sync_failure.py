@@ -1,4 +1,4 @@
-"""Replicas whose store is untrusted: a sync has failed, and a power loss may drop any later write.
+"""Handling of *untrusted* stores: those in which a sync has failed, so a power loss may drop any later write.
 
 Theory of operation
 -------------------
@@ -29,7 +29,10 @@ def on_status(core: Core, sender: Replica, status: Status) -> None:
 
 
 def require_trusted_voter(core: Core) -> None:
-    """Raise `StoragePoisoned` if this replica's store is untrusted, and no voter has a trusted one."""
+    """Raise `StoragePoisoned` if this replica's store is untrusted, and no voter has a trusted one.
+
+    No entry could then be committed, because a commit needs a copy that survives a power loss.
+    """
     state = core.sync_failure
     # With a suspect tail, the replica may not know the current voters.
     if not state.remedy or core.suspect or not core.configuration.voters:

@@ -31,7 +31,10 @@ from mosaik.primitives.position import Cursor
 
 
 def on_status(core: Core) -> None:
-    """Start, restart or cancel the loss check after a peer has identified itself."""
+    """Start, restart or cancel the check for a lost majority, after a peer has sent its status.
+
+    The status shows whether that peer has restarted without its log.
+    """
     # Any bound replica checks, even a learner that never received the entry that added it.
     inactive = core.is_uninitialized or core.state_loss.cluster_lost or core.quarantined
     if inactive or not _is_majority_lost(core):
@@ -46,22 +49,28 @@ def on_status(core: Core) -> None:
 
 
 def _decision_delay(core: Core) -> float:
-    """Return how long to wait. Learners wait longer, because a voter may resume its leadership."""
+    """Return the seconds to wait for the peers' statuses before deciding that a majority has lost the log.
+
+    A member without a vote waits longer, because a voter may still resume its leadership.
+    """
     return core.parameters.bootstrap_timeout * (1 if core.is_voter else 2)
 
 
 def cancel_check(core: Core) -> None:
-    """Stop the loss check, if one is in progress."""
+    """Stop checking whether a majority has lost the log, if such a check is in progress."""
     core.state_loss.check = None
 
 
 def on_leader_contact(core: Core) -> None:
-    """Withdraw a declared loss. The leader was elected by a majority, so that majority still exists."""
+    """Withdraw the conclusion that a majority has lost the log, because a leader has been heard from.
+
+    That leader was elected by a majority, so the majority still exists.
+    """
     core.state_loss.cluster_lost = False
 
 
 def tick(core: Core) -> bool:
-    """Evaluate the loss check when it is due.
+    """Decide whether a majority has lost the log, once the wait for the peers' statuses is over.
 
     Return True if this replica must lead its current term again, to replace the voter that lost its state.
     """
@@ -83,7 +92,10 @@ def tick(core: Core) -> bool:
 
 
 def update_suspicion(core: Core) -> None:
-    """Report when it becomes likely that a majority has restarted under new identities."""
+    """Report a probable loss of the log, if most voters seem to have restarted with new peer ids.
+
+    That cannot be proven, because the old voters may only be cut off. So nothing else is changed.
+    """
     state, was_suspected = core.state_loss, core.state_loss.is_suspected
     is_unexplained = core.is_election_overdue and not state.cluster_lost and state.check is None
     state.is_suspected = is_unexplained and _seems_restarted(core)
@@ -133,15 +145,15 @@ def _declare_loss(core: Core) -> None:
 
 
 def _has_no_commands(core: Core) -> bool:
-    """Return True if the log certainly has no commands. A suspect tail may contain some."""
+    """Return True if the log certainly has no commands. Unreadable entries at its end might be commands."""
     return not core.summary.first_command and not core.suspect
 
 
 def _reset_as_new_replica(core: Core) -> None:
-    """Erase the state and take a new store id.
+    """Erase this replica's state, and continue with a new store id.
 
-    A new incarnation of the old store would not do. Peers would take it as proof that the old incarnation's
-    bootstrap proposal never succeeded.
+    Keeping the store id and raising the replica's incarnation number would not do. Peers would take that as
+    proof that the proposal which created the old cluster never succeeded.
     """
     store = next_store_id(core.me.store, core.rng.randbytes(16))
     core.reset(Replica(core.me.peer, store, 0))
@@ -154,7 +166,9 @@ def _remedy(core: Core) -> str:
 
 
 def _can_resume_leadership(core: Core) -> bool:
-    """Return True if this replica led two voters, and stepped down only because the other was silent.
+    """Return True if this replica may lead again without an election, because it was one of only two voters.
+
+    It must have been the last leader, and have stepped down only because the other voter was silent.
 
     Any later election or configuration change needed this replica, so its log has every committed entry.
     """
@@ -201,18 +215,18 @@ def _is_majority_lost(core: Core) -> bool:
 
 
 def _has_lost_state(core: Core, member: Member) -> bool:
-    """Return True if the member is volatile and its peer now runs a different replica."""
+    """Return True if the member kept its log in memory, and its node has since come back without that log."""
     peer = core.peers.get(member.replica.peer)
     return member.volatile and peer is not None and peer.replica not in (None, member.replica)
 
 
 def _is_configuration_uncertain(core: Core, check: LossCheck) -> bool:
-    """Return True if a newer configuration than the known one may exist.
+    """Return True if the members may have changed without this replica's knowledge.
 
-    A learner may have been promoted without this replica's knowledge, and may be unreachable for now, so it
+    A learner (a member without a vote) may have been promoted to voter, and may be unreachable for now, so it
     is waited for. A learner that has replied and is not ahead was not promoted: a promotion that neither
     replica has was not committed by the remaining voters. Observers are never promoted. Replicas that are not
-    in the known configuration at all are considered only while they are bonded.
+    in the known configuration at all are considered only while they are connected.
     """
     members = core.configuration.members
     if core.config_index > core.commit_index:

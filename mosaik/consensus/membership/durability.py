@@ -1,4 +1,4 @@
-"""Durable and volatile groups: which replicas may bootstrap a group, and which may vote in it.
+"""Which replicas may create a group and vote in it, if some are durable and others volatile (in memory).
 
 Theory of operation
 -------------------
@@ -8,7 +8,7 @@ group has one kind, chosen at bootstrap and stored in every configuration entry:
 
 * A *durable* group is bootstrapped by durable replicas only. Volatile replicas join it as learners and are
   never promoted.
-* A *volatile* group is bootstrapped by volatile replicas only, and only while no bonded durable replica
+* A *volatile* group is bootstrapped by volatile replicas only, and only while no connected durable replica
   waits to bootstrap. Any replica may vote in it. A durable one that joins is warned: its disk does not make
   the group durable.
 """
@@ -19,9 +19,10 @@ from mosaik.primitives.membership import Configuration, Member
 
 
 def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
-    """Return the uninitialized ``candidates`` with which this replica may bootstrap a group.
+    """Return the ``candidates`` with which this replica may create a cluster, as its first voters.
 
-    A volatile replica gets none while a durable one is among them: it waits for the durable group.
+    A durable replica gets only the durable candidates. A volatile replica gets none while a durable one is
+    among them, because it waits to join the durable group.
     """
     durable = [member for member in candidates if not member.volatile]
     if not core.parameters.volatile:
@@ -30,12 +31,12 @@ def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
 
 
 def can_vote(configuration: Configuration, member: Member) -> bool:
-    """Return True if the kind of the group allows ``member`` to be a voter."""
+    """Return True if ``member`` may be a voter. In a durable group, a volatile member may not."""
     return not (member.volatile and configuration.durable)
 
 
 def report_mismatch(core: Core) -> None:
-    """Report, once per start, that this replica is a member of a group of the other kind."""
+    """Warn, once per start, if this replica is volatile in a durable group, or durable in a volatile one."""
     if core.durability.checked or core.configuration.find(core.me) is None:
         return
     core.durability.checked = True

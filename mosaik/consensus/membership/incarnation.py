@@ -1,9 +1,9 @@
-"""Ending an incarnation: the replica erases its state in one write and continues under a new id.
+"""Ending an incarnation: a replica erases its log, term and vote in one write, and continues under a new id.
 
 This is safe only if nothing that the replica has promised is still needed. That is so in three cases:
 
 * It cancels a bootstrap proposal that it has not accepted, or that was provably rejected.
-* Its cluster was abandoned.
+* Its cluster, which held no commands, was dissolved.
 * It chose a cluster to join and never acknowledged anything.
 """
 
@@ -12,9 +12,10 @@ from mosaik.primitives.membership import Replica
 
 
 def end_incarnation(core: Core, successor: bytes | None = None) -> None:
-    """Erase this store and start its next incarnation, uninitialized.
+    """Erase this replica's store, and continue with the next incarnation number and in no cluster.
 
-    If the cluster was abandoned, `successor` is the cluster that its members move to; empty for none.
+    If the reason is that its cluster was dissolved, `successor` is the id of the cluster that the members
+    move to, or empty if there is none.
     """
     if successor is not None and core.cluster_id:
         core.record_abandoned(successor)

@@ -1,8 +1,8 @@
-"""Joining: how an uninitialized replica becomes a member of an existing cluster.
+"""Joining: how a replica without a log becomes a member of an existing cluster of its group.
 
-The replica durably binds its incarnation to one bootstrapped cluster. It then asks that cluster's leader,
-once per heartbeat, to add it as a learner. It may give up until the first AppendEntries arrives. Up to then
-it has acknowledged nothing, so its next incarnation is free to choose another cluster.
+The replica chooses one cluster and stores that choice. It then asks that cluster's leader, once per
+heartbeat, to add it as a learner (a member without a vote). It may give up until the first AppendEntries
+arrives. Up to then it has acknowledged nothing, so it is free to erase its state and choose another cluster.
 """
 
 from math import inf
@@ -50,7 +50,7 @@ def _may_be_non_member(core: Core) -> bool:
 
 
 def _has_missed_bootstrap(core: Core) -> bool:
-    """Return True if this replica's proposal has succeeded without its knowledge."""
+    """Return True if a peer reports that the cluster whose proposal this replica accepted now exists."""
     return any(
         peer.cluster_id == core.cluster_id and peer.status is not None and peer.status.bootstrapped
         for peer in core.peers.values()
@@ -79,7 +79,7 @@ def _visible_clusters(core: Core) -> dict[bytes, bool]:
 
 
 def _choose_cluster(core: Core) -> None:
-    """Bind to the best visible cluster: one with commands if there is one, or else the lowest id.
+    """Choose the cluster to join among those of the peers: one with commands, or else the lowest id.
 
     A cluster that could not be joined is tried again only after all others. The survivors of a cluster that
     permanently lost its quorum keep advertising it, but can never add a member.
@@ -106,19 +106,20 @@ def _choose_cluster(core: Core) -> None:
 
 
 def _rivals_of(core: Core, clusters: set[bytes]) -> set[bytes]:
-    """Return the other clusters with commands that the members of these clusters see.
+    """Return the further clusters with commands that the members of these ``clusters`` are connected to.
 
-    Without them, a new node would join a restored copy whenever its bond with the copy forms first.
+    A group has several such clusters if, for example, a copy was restored from a backup. Without this
+    information, a new node would join the copy whenever it connects to the copy first.
     """
     statuses = (peer.status for peer in core.peers.values() if peer.cluster_id in clusters)
     return {status.rival for status in statuses if status is not None and status.rival}
 
 
 def _has_failed_for_long(core: Core, cluster_id: bytes) -> bool:
-    """Return True if a cluster with commands may be skipped.
+    """Return True if joining a cluster with commands has failed for so long that another may be tried.
 
-    It may only be between leaders. Commands sent to another cluster in that time would split the group
-    permanently, so the replica keeps trying for ``dead_voter_timeout``.
+    The cluster may only be electing a new leader. Commands sent to another cluster in that time would split
+    the group permanently, so the replica keeps trying for ``dead_voter_timeout``.
     """
     return core.now >= core.join.failed_since[cluster_id] + core.parameters.dead_voter_timeout
 
@@ -157,13 +158,13 @@ def _send_request(core: Core, leader: Replica) -> None:
 
 
 def _can_give_up(core: Core) -> bool:
-    """Return True if this incarnation only chose a cluster, and cannot have acknowledged anything."""
+    """Return True if this replica may still abort its join, because it cannot have acknowledged anything."""
     empty = core.log.last_index == 0 and not core.suspect
     return core.bootstrap_proposal is None and empty and not core.join.replication_started
 
 
 def find_leader(core: Core) -> Replica | None:
-    """Return the bonded leader with the highest term that this replica or a peer in its cluster knows."""
+    """Return the connected leader of the highest term that this replica or a peer in its cluster knows of."""
     statuses = [peer.status for peer in core.peers.values() if peer.cluster_id == core.cluster_id]
     claims = [(core.term, core.leader_id), *((s.term, s.leader) for s in statuses if s is not None)]
     best: Replica | None = None

@@ -1,4 +1,4 @@
-"""Members that leave: removals that a local caller requests, and goodbyes.
+"""Members that leave: removals that a local caller requests, and *goodbyes* (notices of a clean shutdown).
 
 Theory of operation
 -------------------
@@ -69,7 +69,7 @@ def on_leave_reply(core: Core, sender: Replica, reply: LeaveReply) -> None:
 
 
 def _was_added_after(core: Core, index: int) -> bool:
-    """Return True if a delayed request to join has undone this replica's removal at ``index``.
+    """Return True if this replica was added again after its removal at ``index``, by a late join request.
 
     Only a committed addition counts. If a new leader dropped it, nothing would tell this replica so.
     """
@@ -162,7 +162,9 @@ def _leave_as_leader(core: Core) -> None:
 
 
 def _is_awaiting_other_leavers(core: Core) -> bool:
-    """Return True during a new leader's first heartbeat interval, in which other voters may ask to leave.
+    """Return True if a leader that wants to leave should wait, because it was elected only just now.
+
+    During its first heartbeat interval, other voters may ask to leave too.
 
     Without this wait, two voters that both leave would pass leadership back and forth.
     """
@@ -171,12 +173,18 @@ def _is_awaiting_other_leavers(core: Core) -> bool:
 
 
 def _is_dispensable(core: Core) -> bool:
-    """Return True if the next leader could remove this replica. Otherwise a transfer would be useless."""
+    """Return True if the other voters have a quorum without this leader, so that they could remove it.
+
+    Otherwise it would be useless to hand over the leadership in order to leave.
+    """
     return not core.is_voter or reconfigure.has_quorum_without(core, core.me)
 
 
 def _leave_as_sole_voter(core: Core) -> None:
-    """Promote a successor, preferably a durable one. Without any, end the cluster or refuse."""
+    """Let the only voter leave, by first giving a vote to another member, preferably a durable one.
+
+    If no member can take over, end the cluster if the caller allowed that, or else refuse the request.
+    """
     learners = _eligible_learners(core)
     for learner in sorted(learners, key=lambda member: member.volatile):
         if _can_succeed(core, learner):
@@ -194,7 +202,10 @@ def _leave_as_sole_voter(core: Core) -> None:
 
 
 def _can_succeed(core: Core, learner: Member) -> bool:
-    """Return True if the learner has the whole log, or is caught up (under load it never has all of it)."""
+    """Return True if a member without a vote has enough of the log to take over from the only voter.
+
+    It must have the whole log or keep up with it. Under load, a member never has all of it.
+    """
     return reconfigure.is_caught_up(core, learner) or _has_whole_log(core, learner)
 
 
@@ -203,7 +214,7 @@ def _has_whole_log(core: Core, learner: Member) -> bool:
 
 
 def _eligible_learners(core: Core) -> list[Member]:
-    """Return the learners that may succeed the sole voter.
+    """Return the members without a vote that may take over from the only voter when that voter leaves.
 
     They must have replied recently. After the promotion, nothing commits without the new voter.
     """
@@ -219,7 +230,10 @@ def _eligible_learners(core: Core) -> list[Member]:
 
 
 def _may_durable_learner_return(core: Core) -> bool:
-    """Return True if a durable, promotable learner replied so recently that it may only be restarting."""
+    """Return True if a durable member that could take over as voter may only be restarting.
+
+    That is assumed if the member has replied within two election timeouts.
+    """
     since = core.now - 2 * core.parameters.election_timeout
     return any(
         member.role is Role.LEARNER

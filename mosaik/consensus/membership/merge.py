@@ -1,12 +1,12 @@
-"""Two clusters of the same group meet: one is abandoned in favour of the other, or both report a conflict.
+"""What happens when nodes of one group have formed two separate clusters: one dissolves, or both report it.
 
 Theory of operation
 -------------------
 With ``bootstrap_expect`` = 1, nodes that cannot reach each other bootstrap separate clusters. When they meet,
 the leaders exchange `ClusterInfo`. A cluster that has never accepted a command can be abandoned: its leader
-appends ``ABANDON`` with the other cluster's id. The cluster is then *abandoning*: no leader appends a
-command after that entry. Once it is *committed*, no command was or ever will be acknowledged in that
-cluster. Each member then ends its incarnation and joins the other cluster.
+appends ``ABANDON`` with the other cluster's id. The cluster is then *abandoning*: no leader appends a command
+after that entry. Once it is *committed*, no command was or ever will be acknowledged in that cluster. Each
+member then erases its state and joins the other cluster.
 
 If both clusters have committed commands, a merge would lose some. Both continue and report the divergence.
 
@@ -71,7 +71,7 @@ def on_cluster_info(core: Core, sender: Replica, info: ClusterInfo) -> None:
 
 
 def _is_authoritative(info: ClusterInfo) -> bool:
-    """Return True if the sender leads a bootstrapped cluster and a quorum has just confirmed it."""
+    """Return True if the sender leads a fully created cluster, and a quorum has just confirmed that."""
     return info.bootstrapped and info.confirmed
 
 
@@ -80,7 +80,10 @@ def _have_diverged(core: Core, info: ClusterInfo) -> bool:
 
 
 def _report_if_superseded(core: Core, info: ClusterInfo) -> None:
-    """Report that this cluster has no leader and another one has. `mosaik recover` may have replaced it."""
+    """Report a conflict if this cluster has no leader, while another cluster has a leader and commands.
+
+    `mosaik recover` may have replaced this cluster with the other one.
+    """
     # Without a leader, it is unknown which of the local commands are committed.
     both = (
         core.command_status is not CommandStatus.NONE and info.commands is CommandStatus.COMMITTED
@@ -103,7 +106,10 @@ def _report_divergence(core: Core, info: ClusterInfo, detail: str) -> None:
 
 
 def report_unjoinable(core: Core, cluster_ids: list[bytes]) -> None:
-    """Report, once for each set, that an uninitialized replica sees several clusters with commands."""
+    """Report that this new replica joins no cluster, because it sees several that hold commands.
+
+    Each set of clusters is reported once.
+    """
     if frozenset(cluster_ids) != core.merge.divergent:
         core.merge.divergent = frozenset(cluster_ids)
         names = " and ".join(cluster_id[:5].hex() for cluster_id in cluster_ids)
@@ -111,7 +117,10 @@ def report_unjoinable(core: Core, cluster_ids: list[bytes]) -> None:
 
 
 def clusters_with_commands(core: Core) -> dict[bytes, list[bytes]]:
-    """Group this node and its bonded peers by cluster id, omitting clusters that can still be merged."""
+    """Return this node and its connected peers by cluster id, for the clusters that hold commands.
+
+    A cluster without commands is left out, because it can still be merged into another.
+    """
     clusters: dict[bytes, list[bytes]] = {}
     # Uncommitted commands count, because a replica without a leader never learns of their commit.
     if core.command_status is not CommandStatus.NONE and not core.state_loss.cluster_lost:
@@ -126,19 +135,25 @@ def clusters_with_commands(core: Core) -> dict[bytes, list[bytes]]:
 
 
 def should_abandon(core: Core, info: ClusterInfo) -> bool:
-    """Return True if this cluster has no commands at all, and the other cluster takes precedence."""
+    """Return True if this cluster should dissolve so that its members join the one that ``info`` describes.
+
+    This cluster must have no commands at all. The other must have committed commands, or win the tie-break.
+    """
     if core.is_abandoning or core.command_status is not CommandStatus.NONE:
         return False
     return info.commands is CommandStatus.COMMITTED or _loses_tie_break(core, info)
 
 
 def _loses_tie_break(core: Core, info: ClusterInfo) -> bool:
-    """Compare two empty clusters: a durable one beats a volatile one, and then the lower id wins."""
+    """Return True if this cluster is the one to dissolve, when neither of two has committed commands.
+
+    A durable cluster beats an in-memory one, and then the lower id wins.
+    """
     return (info.volatile, info.cluster_id) < (core.configuration.volatile, core.cluster_id)
 
 
 def apply_abandon(core: Core) -> None:
-    """Leave the cluster once its ``ABANDON`` entry is committed and durable here."""
+    """Leave the cluster once its ``ABANDON`` entry, which dissolves it, is committed and durable here."""
     index = core.summary.abandon
     if not core.is_abandoning or not core.cluster_id or not _is_committed_and_stable(core, index):
         return
@@ -155,7 +170,7 @@ def _is_committed_and_stable(core: Core, index: int) -> bool:
 
 
 def on_fetched(core: Core, fetched: Fetched) -> None:
-    """Apply an ``ABANDON`` entry that had to be fetched from the store."""
+    """Leave the cluster, now that the ``ABANDON`` entry that dissolves it has been read from the store."""
     if not core.merge.fetch_index or fetched.first != core.merge.fetch_index:
         return
     core.merge.fetch_index = 0
@@ -166,7 +181,7 @@ def on_fetched(core: Core, fetched: Fetched) -> None:
 
 
 def _abandon(core: Core, successor: bytes) -> None:
-    """End this incarnation. The leader first notifies all peers."""
+    """Leave a dissolved cluster by erasing this replica's state. The leader first notifies all peers."""
     outcome = f"merged into {successor[:5].hex()}" if successor else "has no successor"
     core.report(EventKind.ABANDONED, f"{core.cluster_id[:5].hex()} {outcome}")
     if core.is_leader:
@@ -176,14 +191,14 @@ def _abandon(core: Core, successor: bytes) -> None:
 
 
 def notify_if_abandoned(core: Core, peer: bytes, cluster_id: bytes) -> None:
-    """Tell a peer that its cluster was abandoned, if this replica knows that."""
+    """Tell a peer that its cluster was dissolved, if this replica knows that."""
     successor = core.abandoned.get(cluster_id)
     if successor is not None:
         core.send_to_peer(peer, AbandonedNotice(cluster_id, successor))
 
 
 def on_abandoned_notice(core: Core, sender: Replica, notice: AbandonedNotice) -> None:
-    """Leave this cluster if a peer knows that it was abandoned."""
+    """Leave this cluster if a peer knows that it was dissolved."""
     if not core.cluster_id or notice.cluster_id != core.cluster_id:
         return
     if core.command_status is CommandStatus.COMMITTED:

@@ -1,4 +1,4 @@
-"""Zones: which members should vote, so that the loss of one zone leaves a quorum.
+"""Which members should vote and which stay learners, so that losing one availability zone leaves a quorum.
 
 Theory of operation
 -------------------
@@ -82,26 +82,35 @@ def _first_learner(members: Sequence[Member]) -> Member | None:
 
 
 def best_learner(core: Core, learners: Sequence[Member]) -> Member | None:
-    """Return the learner that best complements the voters that have not said goodbye."""
+    """Return the learner whose vote would best spread the voters over the zones.
+
+    Voters that have announced their shutdown are not counted.
+    """
     staying = [each for each in voters_of(core) if each.replica not in core.departures.departed]
     return _first_learner(ranked(core, [*staying, *learners]))
 
 
 def leaves_place_empty(core: Core, voters: Sequence[Member], learners: Sequence[Member]) -> bool:
-    """Return True if the votes are best spread without any of these learners, although there is room."""
+    """Return True if none of these learners should get a vote, although ``max_voters`` would allow one.
+
+    More voters can spread the votes worse. Of four voters in three zones, one zone has half of the votes.
+    """
     wanted = _wanted(core, voters, learners)
     return len(wanted) < core.settings.max_voters and _first_learner(wanted) is None
 
 
 def next_voter(core: Core, voters: Sequence[Member], learners: Sequence[Member]) -> Member | None:
-    """Return the learner that should fill a free place beside these voters, if any should."""
+    """Return the learner that should become a further voter beside these ``voters``, if any should."""
     if not learners or leaves_place_empty(core, voters, learners):
         return None
     return _first_learner(ranked(core, [*voters, *learners]))
 
 
 def next_move(core: Core, voters: Sequence[Member], learners: Sequence[Member]) -> Member | None:
-    """Return one of these learners to promote, or a voter to remove, to spread the votes."""
+    """Return a learner to promote or a voter to remove, so that no zone keeps half of the votes or more.
+
+    Return None if no change is needed, or if none would achieve that.
+    """
     voters = ranked(core, voters)
     if len(voters) > core.settings.max_voters:
         return voters[-1]

@@ -1,6 +1,6 @@
 """Raft as described in Ongaro's thesis, "Consensus: Bridging Theory and Practice" (2014).
 
-* `election`: RequestVote, pre-vote and leader stickiness (§3.4, §4.2.3, §9.6).
+* `election`: RequestVote, pre-vote and ignoring candidates while the leader is alive (§3.4, §4.2.3, §9.6).
 * `leader` and `follower`: client commands, the two sides of AppendEntries, and the commit rule (§3.5, §3.6).
 * `snapshot`: log compaction and the installation of snapshots (§5.1).
 * `read_index`: linearizable reads (§6.4).

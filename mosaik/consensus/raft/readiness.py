@@ -16,7 +16,7 @@ from mosaik.consensus.state.core import Core
 
 
 def update_catch_up_index(core: Core) -> None:
-    """Set the catch-up index as soon as it is known."""
+    """Set the log index that this replica must apply to count as caught up, once that index is known."""
     if core.readiness.catch_up_index or not core.is_bootstrap_committed:
         return
     first = 0 if core.is_leader else core.follower.first_leader_commit

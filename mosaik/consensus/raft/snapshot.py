@@ -33,7 +33,10 @@ _MAX_CHECKSUM: Final = 0xFFFF_FFFF
 
 
 def on_start(core: Core, snapshot: SnapshotRef | None) -> None:
-    """Commit up to the recorded snapshot. If entries that it covers are corrupt, it replaces the log."""
+    """At startup, mark the log as committed up to the end of its snapshot.
+
+    If entries that the snapshot includes are unreadable, the snapshot replaces the log.
+    """
     if snapshot is None:
         return
     if snapshot.last_included.index > core.log.last_index:
@@ -71,7 +74,11 @@ def _record(core: Core, snapshot: SnapshotRef) -> None:
 
 
 def _prune(core: Core, index: int, checksum: int | None) -> None:
-    """Prune up to ``index``. The log keeps that entry's checksum, so fetch it first if it is unknown."""
+    """Delete the log's entries up to ``index``.
+
+    The log must remember the checksum of the last deleted entry. If ``checksum`` is None, that entry is first
+    read from the store, and `on_fetched` finishes the work.
+    """
     if index <= core.log.last_pruned.index:
         return
     if checksum is not None:
@@ -82,7 +89,7 @@ def _prune(core: Core, index: int, checksum: int | None) -> None:
 
 
 def on_fetched(core: Core, fetched: Fetched) -> None:
-    """Finish a prune that was waiting for the checksum of its last entry."""
+    """Finish deleting old entries, now that the checksum of the last one has been read from the store."""
     index = core.compaction.fetch_index
     if not index or fetched.first != index:
         return
@@ -95,7 +102,10 @@ def on_fetched(core: Core, fetched: Fetched) -> None:
 def on_install_snapshot(
     core: Core, sender: Replica, offer: InstallSnapshot
 ) -> follower.AppendResult:
-    """Handle a leader's offer: accept it if the log has its last entry, or else request the download."""
+    """Handle the leader's offer of its snapshot, by requesting a download unless the log reaches that far.
+
+    If the log has the snapshot's last entry, the offer is accepted without a download.
+    """
     snapshot, last = offer.snapshot, offer.snapshot.last_included
     if follower.reject_stale_leader(core, sender, offer.term):
         return follower.AppendResult()
@@ -152,10 +162,10 @@ def _replace_log(core: Core, snapshot: SnapshotRef) -> None:
 
 
 def _may_drop_acknowledged(core: Core, last: LogId) -> bool:
-    """Return True if entries after ``last`` may have been acknowledged in the current term.
+    """Return True if installing a snapshot that ends at ``last`` may drop entries acknowledged in this term.
 
-    They conflict with the snapshot, so that is possible only if this term's leader lacks the snapshot's last
-    entry. It then has a successor that this replica has not heard from.
+    The entries after ``last`` conflict with the snapshot. So that is possible only if this term's leader
+    lacks the snapshot's last entry. There is then a newer leader, which this replica has not heard from.
     """
     leader_has_entry = last.term == core.term or last.index <= core.follower.offered_index
     return core.log.last_index > last.index and not leader_has_entry
@@ -180,7 +190,10 @@ def _find_offer_defect(core: Core, offer: InstallSnapshot) -> str:
 
 
 def _find_defect(snapshot: SnapshotRef) -> str:
-    """Return why no correct replica creates this snapshot, or nothing. It would make the log unusable."""
+    """Return why a snapshot's metadata is invalid, or an empty string.
+
+    No correct replica creates such a snapshot, and installing it would make the log unusable.
+    """
     last, metadata = snapshot.last_included, snapshot.metadata
     if last.term < 1 or not 0 <= last.checksum <= _MAX_CHECKSUM:
         return "its last entry is not a log position"

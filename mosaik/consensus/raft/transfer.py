@@ -1,10 +1,11 @@
-"""Leadership transfer (thesis §3.10).
+"""Leadership transfer: the leader hands its role to another voter, the *target* (Ongaro's thesis §3.10).
 
 The leader stops accepting commands, waits until the target's log matches its own, and sends TimeoutNow. If
 the target has not taken over within an election timeout, the leader resumes normal operation.
 
-A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or a
-bond with one of them forms or ends. The core only keeps that record, for `mosaik.services.leadership`.
+A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or one
+of them connects or disconnects. This module only keeps that record. The load balancing in
+`mosaik.services.leadership` leaves a pinned leader in place.
 """
 
 from collections.abc import Mapping
@@ -40,10 +41,12 @@ def on_transfer(core: Core, request: TransferLeadership) -> None:
 def choose_target(
     core: Core, peer: bytes | None = None, handicaps: Mapping[bytes, int] | None = None
 ) -> Replica | None:
-    """Return the voter of ``peer``, or else the best target. Return None if no target is reachable.
+    """Return the voter that should take over: that of ``peer``, or else the best one.
 
-    Voters are ranked by how long ago a transfer to them failed, then by handicap, reluctance, lag and match
-    index. Lag excludes no voter, because a leader that must go needs a successor in any case.
+    Return None if no such voter is reachable. Voters are ranked by these criteria, in order: how long ago a
+    transfer to them failed, their penalty in ``handicaps``, whether they are configured as reluctant to lead,
+    whether they lag, and how much of the log they have. Lag excludes no voter, because a leader that must go
+    needs a successor in any case.
     """
     best: tuple[float, int, bool, int, int] | None = None
     target: Replica | None = None
@@ -75,8 +78,9 @@ def choose_target(
 def _lag(core: Core, voter: Replica) -> int:
     """Return 0 for a voter that could serve at once, 2 for one that is behind, and 1 if that is unknown.
 
-    A state that keeps up with its log is worth nothing if that log is behind, and the transfer could time
-    out. Entries that are in flight do not count, because a healthy voter under load always has some.
+    A voter is behind if its state machine lags behind its log, or if its log lacks committed entries, in
+    which case the transfer could time out. Entries that are in flight do not count as lacking, because a
+    healthy voter under load always has some.
     """
     is_behind = core.transfer.is_behind.get(voter.peer)
     if is_behind or core.leader.progress[voter].next_index <= core.commit_index:
@@ -85,7 +89,7 @@ def _lag(core: Core, voter: Replica) -> int:
 
 
 def on_peer_lag(core: Core, item: PeerLag) -> None:
-    """Record what a peer has said about its state."""
+    """Record whether a peer's state machine is far behind its log, which would make it a poor leader."""
     core.transfer.is_behind[item.peer] = item.is_behind
 
 
@@ -121,17 +125,24 @@ def on_received(core: Core) -> None:
 
 
 def pin_campaign(core: Core) -> None:
-    """Pin this replica as the leader of the term for which it is campaigning."""
+    """Mark this candidate as chosen on purpose, so that load balancing leaves it in place if it wins."""
     core.transfer.pinned = core.term, frozenset(core.configuration.voters)
 
 
 def is_pinned(core: Core) -> bool:
-    """Return True if this replica was pinned for the current term and voters."""
+    """Return True if this replica was chosen on purpose to lead, and the term and the voters are unchanged.
+
+    Load balancing leaves such a *pinned* leader in place.
+    """
     return core.transfer.pinned == (core.term, frozenset(core.configuration.voters))
 
 
 def on_bond_changed(core: Core, peer: bytes) -> None:
-    """Forget the lag of a peer whose bond has formed or ended, and drop the pin if it is a voter."""
+    """Forget whether a peer lags, because it has connected or disconnected.
+
+    If the peer is a voter, this leader also stops being pinned, so load balancing may move the leadership
+    again.
+    """
     core.transfer.is_behind.pop(peer, None)
     if any(voter.peer == peer for voter in core.configuration.voters):
         core.transfer.pinned = None

@@ -1,4 +1,4 @@
-"""The volatile state of recovery from storage faults."""
+"""What a replica keeps in memory while it detects or recovers from a fault of a store."""
 
 from dataclasses import dataclass, field
 
@@ -9,7 +9,9 @@ from mosaik.primitives.position import Cursor
 
 @dataclass(slots=True)
 class RecoveryState:
-    """What is known about a suspect tail, while `Core.suspect` is set. Owned by `faults.corrupt_tail`.
+    """What a replica knows about the unreadable entries at the end of its log (its *suspect tail*).
+
+    It is meaningful only while `Core.suspect` is set. Owned by `faults.corrupt_tail`.
 
     Attributes:
         tail_end: The highest position that the log may have reached before the corruption.
@@ -26,7 +28,9 @@ class RecoveryState:
 
 @dataclass(slots=True)
 class AppliedState:
-    """The last entry that this process applied before it reopened its store. Owned by `faults.applied`.
+    """The last entry that this process applied before it reopened its store, which may have lost that entry.
+
+    Owned by `faults.applied`.
 
     `entry` is that entry, and is set only until the entry is committed again. `members` are the other peers
     that were members as of that entry. `lacking` are the peers whose latest status shows that they cannot
@@ -40,10 +44,11 @@ class AppliedState:
 
 @dataclass(slots=True)
 class SyncFailureState:
-    """Which stores are untrusted after a failed sync. Owned by `faults.sync_failure`.
+    """Which members' stores have had a failed sync, and so may lose later writes in a power loss.
 
-    `remedy` is empty if this replica's store is trusted. `peers` are those whose latest status says that
-    theirs is not.
+    Such a store is called untrusted. `remedy` is the advice for the operator if this replica's store is
+    untrusted, and otherwise empty. `peers` are the peers whose latest status says that theirs is. Owned by
+    `faults.sync_failure`.
     """
 
     remedy: str = ""
@@ -54,8 +59,8 @@ class SyncFailureState:
 class LossCheck:
     """An ongoing check of whether a majority of the voters has lost its state.
 
-    The volatile members in `restarted` are back as new replicas. All peers were asked for a fresh status with
-    `nonce`. The check is next evaluated at `decide_at`, in monotonic seconds.
+    `restarted` has the members that kept their log in memory, and have come back without it. All peers were
+    asked for a fresh status with `nonce`. The check is next evaluated at `decide_at`, in monotonic seconds.
     """
 
     restarted: frozenset[Replica]
@@ -65,10 +70,11 @@ class LossCheck:
 
 @dataclass(slots=True)
 class StateLossState:
-    """Whether a majority of volatile voters has lost the log. Owned by `faults.volatile`.
+    """Whether a majority of the voters kept the log in memory and lost it. Owned by `faults.volatile`.
 
-    Once `cluster_lost` is set, the loss is confirmed and this replica refuses writes. `is_suspected` is
-    only reported. It survives a reset, because a replica that cannot join resets again and again.
+    Once `cluster_lost` is set, the loss is confirmed and this replica refuses writes. `is_suspected` means
+    that the loss is likely but unproven, which is only reported. That flag is kept when the replica erases
+    its state, because a replica that cannot join erases its state again and again.
     """
 
     check: LossCheck | None = None

@@ -1,4 +1,7 @@
-"""The read leases that a replica holds or has granted. Times are seconds on the lease clock."""
+"""The state of read leases, which let a member serve linearizable reads without asking the leader.
+
+Times are seconds on the lease clock, a monotonic clock that also runs while the system is suspended.
+"""
 
 from dataclasses import dataclass, field
 from math import inf
@@ -9,13 +12,16 @@ from mosaik.primitives.membership import Replica
 
 @dataclass(slots=True)
 class Pace:
-    """How a holder keeps up with the quorum, over all its loans of one term.
+    """The leader's record of how often a member with a read lease has delayed commits in this term.
+
+    While a member holds a lease, the leader commits only what that member has stored. So a member that is
+    often slow is refused further leases for a while.
 
     Attributes:
-        awaited_index: The commit whose wait for the holder is being timed, or 0.
+        awaited_index: The commit whose wait for the member is being timed, or 0.
         late_at: From when that wait counts as a delay.
         delays: Rises with each delayed commit, and falls with each other one.
-        withheld_until: Until when it gets no loan.
+        withheld_until: Until when the member gets no lease.
     """
 
     awaited_index: int = 0
@@ -25,7 +31,10 @@ class Pace:
 
 
 class Loan(NamedTuple):
-    """The leader's record of a member's lease. `last_index` is where its log ended at the grant."""
+    """The leader's record of a read lease that it has granted to a member.
+
+    The lease ends at `until`. `last_index` is where the leader's log ended at the grant.
+    """
 
     until: float
     last_index: int
@@ -34,14 +43,14 @@ class Loan(NamedTuple):
 
 @dataclass(slots=True)
 class LeaseState:
-    """Owned by `raft.lease`.
+    """This replica's own read lease and, at the leader, those that it has granted. Owned by `raft.lease`.
 
     Attributes:
         held_until: The end of this replica's own lease.
         granted_index: The leader's commit index when it granted that lease.
-        commits_from: At the leader, the end of its wait after the election.
-        loans: At the leader, the latest loan to each member, even if it has ended.
-        limited_until: At the leader, when the wait and all loans will have ended.
+        commits_from: At the leader, when the leases of earlier leaders have ended, so that it may commit.
+        loans: At the leader, the latest lease granted to each member, even if it has ended.
+        limited_until: At the leader, when all those leases will have ended.
     """
 
     held_until: float = -inf

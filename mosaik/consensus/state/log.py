@@ -1,4 +1,4 @@
-"""The in-memory view of the log: its bounds, its terms and its most recent entries.
+"""The in-memory view of the Raft log: its bounds, its terms and a cache of its most recent entries.
 
 Theory of operation
 -------------------
@@ -20,9 +20,9 @@ Pruning and installing a snapshot also take effect here at once. ``stable_snapsh
 ``stable_pruned`` follow when the write is durable. Until an installed snapshot is durable,
 ``stable`` stays below ``last_pruned``.
 
-Only a bounded `Tail` of entries stays in memory; older entries are read from the store. Terms are
-known for the whole log, checksums only for the tail. Entries are handled in runs, so nothing here
-does work per entry.
+Only a bounded `Tail` of entries stays in memory; older entries are read from the store. Terms are known for
+the whole log, checksums only for the tail. Entries are handled in *runs*, which are batches of consecutive
+entries, so nothing here does work per entry.
 
 The tail stores the cumulative size beside each run, so that a size limit needs a binary search instead of a
 scan. Sizes are those of `Run.size`, which do not depend on where runs are split. A run is split only where a
@@ -45,9 +45,9 @@ _MAX_EVICTED: Final = 4096
 
 
 class Tail:
-    """Consecutive runs that end with the last entry of the log. Owned by `Log`.
+    """The cache of the log's most recent entries, as a list of batches (`Run`). Owned by `Log`.
 
-    `evict` removes entries above a count of `keep_entries` or a total size of `keep_bytes`.
+    `evict` removes old entries if there are more than `keep_entries`, or if they exceed `keep_bytes`.
     """
 
     __slots__ = ("_firsts", "_keep_bytes", "_keep_entries", "_offsets", "runs")
@@ -78,10 +78,10 @@ class Tail:
         return runs
 
     def starting_at(self, first: int, limit: int) -> list[Run] | None:
-        """Return the entries from ``first`` on; None if that entry is not here.
+        """Return about ``limit`` bytes of entries from index ``first`` on, or None if that is not cached.
 
-        The result ends with the last run that fits in ``limit`` bytes. If not even the first one
-        fits, it is the part of that run that does, but at least one entry.
+        The result has as many whole batches as fit in ``limit``. If not even the first batch fits, the result
+        is the part of that batch that does, but at least one entry.
         """
         start = bisect_right(self._firsts, first) - 1
         if start < 0 or first > self.runs[-1].last:
@@ -97,7 +97,7 @@ class Tail:
         return [run.part(first, first + max(bisect_right(ends, limit), 1) - 1)]
 
     def size_after(self, index: int) -> int:
-        """Return the size in bytes of the runs that have entries after ``index``."""
+        """Return the size in bytes of the cached batches that have entries after ``index``."""
         if not self.runs or index >= self.runs[-1].last:
             return 0
         start = max(bisect_right(self._firsts, index + 1) - 1, 0)
@@ -116,9 +116,10 @@ class Tail:
             self.append(divided.part(divided.first, at - 1))
 
     def evict(self, stable: int) -> None:
-        """Above a limit, remove old runs down to three quarters of the limits, in bounded steps.
+        """If the cache exceeds a limit, drop old entries until it is at three quarters of its limits.
 
-        The last run stays, and so do those with entries after ``stable``, which are not durable.
+        One call drops only a bounded number of entries, because freeing them takes time. The last batch
+        stays, and so do the batches with entries after the index ``stable``, which are not durable yet.
         """
         runs, firsts, offsets = self.runs, self._firsts, self._offsets
         if not runs:
@@ -185,7 +186,7 @@ class Log:
 
     @property
     def unstable_bytes(self) -> int:
-        """The size of the entries that are not durable yet. They cannot be evicted."""
+        """The size of the entries that are not durable yet, and that must therefore stay in memory."""
         return self._tail.size_after(self.stable)
 
     def term_at(self, index: int) -> int | None:
@@ -242,7 +243,7 @@ class Log:
     # -- changing -----------------------------------------------------------------------------------
 
     def append(self, runs: Sequence[Run]) -> None:
-        """Append runs that directly follow the last entry."""
+        """Append batches of entries that directly follow the log's last entry."""
         if not runs:
             return
         first, end = runs[0], runs[-1]
@@ -280,7 +281,7 @@ class Log:
         self._first_pending = min(self._first_pending, at)
 
     def discard_corrupt_tail(self) -> None:
-        """Make the next write remove everything that the store has after the submitted entries."""
+        """Make the next write delete the unreadable entries that the store has after the valid ones."""
         at = self.submitted + 1
         self._truncate_from = min(at, self._truncate_from or at)
 
@@ -304,7 +305,11 @@ class Log:
         self._is_compaction_pending = True
 
     def install(self, snapshot: SnapshotRef, agreed: int) -> None:
-        """Replace all entries with a snapshot. The old entries are known to match it up to ``agreed``."""
+        """Replace all entries with a snapshot.
+
+        Up to the index ``agreed``, the old entries are known to match the snapshot. So the store still counts
+        as durable up to there while the replacement is being written.
+        """
         self._remove_all(snapshot.last_included, agreed)
         self.last_time_ms = snapshot.metadata.time_ms
         self.snapshot = snapshot
@@ -334,7 +339,7 @@ class Log:
 
     @property
     def has_pending(self) -> bool:
-        """Whether there are changes that no write has taken yet."""
+        """Whether the log has changes in memory that have not been passed to the store yet."""
         return (
             self._reset_to is not None
             or self._truncate_from is not None
@@ -343,7 +348,9 @@ class Log:
         )
 
     def take_pending(self, limit: int) -> WriteBatch[Any]:
-        """Return the next write, with up to ``limit`` bytes of entries and without a hard state.
+        """Return the log's unwritten changes as the next write, with up to ``limit`` bytes of entries.
+
+        The caller adds the hard state (term, vote and so on) if that has changed.
 
         Call `mark_stable` when that write completes, before taking the next one.
         """
@@ -387,18 +394,22 @@ class Log:
 
     @property
     def is_compacting(self) -> bool:
-        """Whether a snapshot or a prune is not durable yet."""
+        """Whether the store has yet to record a new snapshot, or to delete the entries that it replaces."""
         return (
             self.snapshot is not self.stable_snapshot
             or self.last_pruned.index != self.stable_pruned
         )
 
     def cancel_write(self) -> None:
-        """Give up the write in flight. The pending reset makes it unnecessary."""
+        """Give up the write in progress, because the next write replaces the whole log anyway."""
         self._in_flight_last = None
 
     def durable_compaction(self) -> WriteBatch[Any] | None:
-        """Return the compaction that the store lacks, if it concerns only durable entries."""
+        """Return a write that only records the newest snapshot and deletes the entries that were pruned.
+
+        It can make room in a full store. Return None if the store has done that already, or if the snapshot
+        includes entries that are not durable yet.
+        """
         pruned = self.last_pruned.index
         is_stored = (self.snapshot, pruned) == (self.stable_snapshot, self.stable_pruned)
         if is_stored or self.snapshot is None or self.snapshot_index > self.stable:
@@ -406,7 +417,7 @@ class Log:
         return WriteBatch(prune_to=pruned, snapshot=self.snapshot)
 
     def mark_compacted(self, compaction: WriteBatch[Any]) -> None:
-        """Record that a `durable_compaction` was written ahead of the write in flight."""
+        """Record that the write from `durable_compaction` is done, ahead of one that a full store refused."""
         if not self.is_reset_pending:
             self.stable_snapshot = self._submitted_snapshot = compaction.snapshot
             self.stable_pruned = self._submitted_pruned = compaction.prune_to or 0

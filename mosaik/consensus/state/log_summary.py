@@ -1,8 +1,9 @@
-"""The positions of the entries that control a log's meaning, available without reading the log.
+"""The indices of a log's control entries, such as member lists, kept so that the log need not be scanned.
 
-A configuration, ``BOOTSTRAPPED``, the first command and ``ABANDON`` take effect when they are appended and
-lose it when they are truncated. Their indices are kept in the hard state. Opening a log of any length
-therefore reads two configuration entries and scans nothing.
+The *control entries* are the configurations (member lists), ``BOOTSTRAPPED`` (which creates the cluster), the
+first command, and ``ABANDON`` (which dissolves the cluster). They take effect when they are appended and lose
+it when they are truncated. Their indices are stored with the term and the vote, in the hard state. Opening a
+log of any length therefore reads two configuration entries and scans nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from mosaik.primitives.membership import Configuration, configuration_codec
 
 
 class SummaryIndices(NamedTuple):
-    """The fields of a `HardState` that refer to entries."""
+    """The log indices of the control entries, as they are stored in a `HardState`; 0 means none."""
 
     configs: tuple[int, ...] = ()
     bootstrapped: int = 0
@@ -34,8 +35,9 @@ class LogSummary:
     `bootstrapped`, `first_command` and `abandon` locate those entries.
 
     `configs` has the two newest durable configurations and all that are not durable yet, oldest first.
-    `corrupt` has the control entries in a suspect tail. They are not in effect, but the hard state keeps
-    their indices. Otherwise the next start would assume that the older voters decided on the tail.
+    `corrupt` has the control entries among the unreadable entries at the end of the log. They are not in
+    effect, but the hard state keeps their indices. Otherwise the next start would assume that the older
+    voters were the ones to commit those entries.
     """
 
     def __init__(self) -> None:
@@ -64,7 +66,7 @@ class LogSummary:
         return summary
 
     def forget_corrupt(self) -> None:
-        """Forget the control entries of a suspect tail that was repaired or discarded."""
+        """Forget the control entries in an unreadable end of the log, which was repaired or discarded."""
         self.corrupt = SummaryIndices()
 
     @property
@@ -113,7 +115,7 @@ class LogSummary:
         self.abandon = metadata.abandon
 
     def agrees_with(self, metadata: SnapshotMetadata, index: int) -> bool:
-        """Return True if ``metadata`` has every known control entry up to ``index``."""
+        """Return True if a snapshot's ``metadata`` has all this log's control entries up to ``index``."""
         configs = [pair for pair in self.configs if pair[0] <= index][-2:]
         return (
             bool(metadata.configs)
@@ -124,7 +126,7 @@ class LogSummary:
         )
 
     def indices_to_persist(self, written: int) -> SummaryIndices:
-        """Return the indices for the hard state of a store that is readable up to ``written``."""
+        """Return the control entries' indices to store with a log that is readable up to ``written``."""
 
         def choose(index: int, corrupt_index: int) -> int:
             return _up_to(written, index) or _after(written, corrupt_index)
@@ -160,10 +162,13 @@ def advance_metadata(metadata: SnapshotMetadata, entry: Entry[Any]) -> SnapshotM
 
 
 def starts_cluster(metadata: SnapshotMetadata, index: int) -> bool:
-    """Return True if the entry at ``index``, which follows ``metadata``, is a cluster's first own entry.
+    """Return True if the entry at ``index`` is the first one that a newly created cluster appended.
 
-    It follows the configuration that bootstrapped or forced the cluster. The cluster's first leader
-    appended it, so it is no command, and its log time is when the cluster began to run.
+    ``metadata`` describes the log before that entry.
+
+    Such an entry follows the member list with which the cluster was bootstrapped, or forced by a recovery.
+    The cluster's first leader appended it, so it is no command, and its log time is when the cluster began to
+    run.
     """
     if not metadata.configs or metadata.configs[-1][0] != index - 1:
         return False

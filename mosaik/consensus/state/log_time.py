@@ -1,4 +1,4 @@
-"""Log time: the timestamp of new entries, which state machines read as ``context.time_ms``.
+"""Log time: the never-decreasing timestamp that the leader gives entries (``context.time_ms`` in a machine).
 
 Theory of operation
 -------------------
@@ -9,8 +9,8 @@ keeps a log clock that advances by monotonic time, and trusts the wall clock onl
 * If the wall clock is behind, log time keeps advancing. Within `SLEW_LIMIT_MS` it runs 1% slow until the wall
   clock has caught up. A larger lead would take months to remove, so then it runs at the true rate.
 * If the wall clock is ahead by more than `TOLERANCE_MS`, the leader follows it only after a majority of the
-  voters has been ahead for `STEP_AFTER` seconds. Voters report their wall clocks in their replies. A
-  quiescent group wakes at the end of that time, and compares the clocks again.
+  voters has been ahead for `STEP_AFTER` seconds. Voters report their wall clocks in their replies. An idle
+  group that has stopped its timers wakes at the end of that time, and compares the clocks again.
 
 The leader sends its log time with every message, so its successor continues from there whatever its own wall
 clock says. A leader that has heard no log time since it started cannot measure how long the group was down.
@@ -27,8 +27,8 @@ clock alone thus moves nothing, and with correct ones log time never passes the 
   adds the doubt, as far as a majority's wall clocks have come.
 * **The votes are old when they are read.** Their clocks may have advanced by the time since the last step.
 * **The timers' clock has missed the stall**, because it was read before, or the system was suspended. The
-  lease clock has counted that time, so it is added at the end of the step. If the timers' clock then catches
-  up, it is not counted again.
+  lease clock, which also runs during a suspension, has counted that time, so it is added at the end of the
+  step. If the timers' clock then catches up, it is not counted again.
 """
 
 from collections.abc import Collection
@@ -86,7 +86,7 @@ class LogClock:
 
     @property
     def step_due(self) -> float:
-        """The monotonic time from which `step_forward` will step, if the wall clocks are still ahead."""
+        """The monotonic time at which log time jumps to the voters' wall clocks, if they stay ahead."""
         return self._ahead_since + STEP_AFTER
 
     def tick(self, now: float, wall_ms: int) -> None:
@@ -116,7 +116,10 @@ class LogClock:
         return max(int(self._ms), last_entry_ms)
 
     def peek(self, now: float, wall_ms: int, last_entry_ms: int) -> int:
-        """Return exactly what `read` would return after this tick."""
+        """Return the timestamp that a new entry would get at these clock readings, without changing state.
+
+        The result is exactly what `read` would return after `tick` with the same readings.
+        """
         if now == self._now and wall_ms == self._wall_ms:
             return self.read(last_entry_ms)
         clock = copy(self)
@@ -124,18 +127,24 @@ class LogClock:
         return clock.read(last_entry_ms)
 
     def estimate(self, now: float, last_entry_ms: int) -> int:
-        """Return about what `read` would return after a tick at ``now``."""
+        """Estimate the timestamp that a new entry would get at the monotonic time ``now``."""
         return self.read(last_entry_ms) + int((now - self._now) * 1000)
 
     def measure(self, now: float, wall_ms: int, lease_now: float, last_entry_ms: int) -> int:
-        """Return what `read` would return after a whole step, which makes up for a suspension."""
+        """Return the log time at these clock readings, including any time that the system was suspended.
+
+        It changes no state. The result is what `read` would return after `tick` and `check`.
+        """
         clock = copy(self)
         clock.tick(now, wall_ms)
         clock.check(lease_now)
         return clock.read(last_entry_ms)
 
     def has_missed_time(self, now: float, lease_now: float) -> bool:
-        """Return True if only the lease clock has counted a stall since the last `check`."""
+        """Return True if ``now`` has missed a stall since the last `check`, such as a system suspension.
+
+        ``lease_now`` is from a clock that keeps running during a suspension, so the two then drift apart.
+        """
         return (lease_now - now - self._lease_lead) * 1000 > TOLERANCE_MS
 
     def follow(self, leader_ms: int, *, first: bool) -> None:
@@ -159,7 +168,11 @@ class LogClock:
         self._heard_ms = leader_ms
 
     def _possible_delay(self, leader_ms: int) -> float:
-        """Return how far a leader's first message is behind; 0 if little, or if no delay explains it."""
+        """Return the milliseconds for which a leader's first message may have been delayed on its way here.
+
+        That is how far the log time in the message is behind this replica's. Return 0 if the difference is
+        small, or too large for a delay to explain it.
+        """
         if self._ms is None:
             own_ms = float(self._wall_ms)
             earliest_ms = own_ms - (self._now - self._started_at) * 1000
@@ -169,7 +182,11 @@ class LogClock:
         return own_ms - leader_ms if is_delay else 0.0
 
     def _review_doubt(self, gain: float) -> None:
-        """Reduce the doubt by what a message has made up. End it once messages arrive at an even pace."""
+        """Lower the estimate of how far log time is behind because the leader's first message was delayed.
+
+        ``gain`` is the milliseconds by which a later message has moved log time forward. The estimate drops
+        to 0 once messages have arrived at an even pace for a while.
+        """
         self._doubt_ms = max(0.0, self._doubt_ms - max(0.0, gain))
         if abs(gain) > TOLERANCE_MS / 2:
             self._doubted_at = self._now
@@ -195,7 +212,7 @@ class LogClock:
         self._doubt_ms, self._heard_ms = 0.0, int(self._ms)
 
     def step_forward(self, me: Replica, voters: Collection[Replica]) -> str | None:
-        """Step a leader's log time to the wall clock if a majority has been ahead for long enough.
+        """At the leader, jump log time to the wall clock, if most voters' clocks have long been ahead of it.
 
         Return a message to log if it stepped.
         """
@@ -218,9 +235,10 @@ class LogClock:
         )
 
     def check(self, lease_now: float) -> str | None:
-        """End a step. Return a message to log if the wall clock has jumped or drifted from log time.
+        """Compare log time with the wall clock, and return a message to log if they have jumped or drifted.
 
-        Time that only the lease clock has counted is added here, so that `peek` stays exact.
+        Call it at the end of each `Consensus.step`. It also adds any time that only ``lease_now`` has
+        counted, as during a system suspension. That is not done in `tick`, so that `peek` stays exact.
         """
         previous_lead, self._lease_lead = self._lease_lead, lease_now - self._now
         lag_ms = (self._lease_lead - previous_lead) * 1000
@@ -257,7 +275,10 @@ class LogClock:
         return {voter: report for voter, report in self._reports.items() if report[1] >= since}
 
     def _majority_ms(self, me: Replica, voters: Collection[Replica]) -> int:
-        """Return the latest time that both this replica and a majority have reached; 0 if unknown."""
+        """Return the latest wall-clock time that both this replica and a majority of voters have reached.
+
+        Return 0 if too few voters have reported their clocks recently.
+        """
         clocks = {
             voter: wall_ms + int((self._now - reported) * 1000)
             for voter, (wall_ms, reported) in self._recent_reports().items()

@@ -1,4 +1,4 @@
-"""Holds outgoing messages until the hard state that they depend on is durable.
+"""Delays outgoing messages until the hard state (term, vote and so on) that they depend on is durable.
 
 Theory of operation
 -------------------
@@ -24,7 +24,10 @@ _MAX_HELD: Final = 4096
 
 
 class SendContext(msgspec.Struct, frozen=True, gc=False):
-    """The sender's state when a message was created."""
+    """The sender's term and identity when it created a message.
+
+    A delayed message is dropped if they have changed since.
+    """
 
     term: int
     cluster_id: bytes
@@ -58,7 +61,7 @@ class Outbox:
         self.is_holding = True
 
     def hold(self, outgoing: Outgoing, context: SendContext) -> None:
-        """Keep a message that was created while the outbox `is_holding`."""
+        """Queue a message until the write that it has to wait for is durable."""
         self._held.append(_HeldMessage(self._required, context, outgoing))
 
     def begin_write(self) -> int:
@@ -74,8 +77,10 @@ class Outbox:
         self._in_flight = None
 
     def complete_write(self, sequence: int, context: SendContext, ready: list[Outgoing]) -> None:
-        """Record that a write is durable, and release the messages that waited for it and are still
-        current.
+        """Record that a write is durable, and add the messages that waited for it to ``ready``.
+
+        A message is dropped if the sender's term or identity has changed since, so that it was created in
+        another ``context``.
         """
         if sequence != self._in_flight:
             raise InternalError(f"write {sequence} completed, but {self._in_flight} is in flight")

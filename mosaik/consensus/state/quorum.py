@@ -63,17 +63,23 @@ START_OVER: Final = (
 
 
 def is_in_memory(configuration: Configuration) -> bool:
-    """Return True if there are members and all are volatile, so that there is no store to recover from."""
+    """Return True if there are members and all keep their log in memory, so no store can be recovered."""
     return bool(configuration.members) and all(each.volatile for each in configuration.members)
 
 
 def last_resort(configuration: Configuration, recover: str = "see `mosaik recover`") -> str:
-    """Return the remedy for a permanent loss of the quorum. It is ``recover`` if there may be a store."""
+    """Return the advice for an operator whose group has permanently lost its quorum.
+
+    That is the text ``recover``, unless all members keep their log in memory and can only start over.
+    """
     return START_OVER if is_in_memory(configuration) else recover
 
 
 def describe_wait(configuration: Configuration) -> str:
-    """Return why a restored cluster with this configuration refuses commands, and the remedy."""
+    """Return the message that says how many members a cluster restored from a backup is still waiting for.
+
+    Such a cluster refuses commands until they have joined. The message includes the remedy.
+    """
     return (
         f"this restored cluster refuses commands until it has {configuration.awaited_members} durable "
         f"members, and has {configuration.durable_members}; start the others empty, or lower bootstrap_expect"

@@ -1,15 +1,17 @@
-"""The one step that every value takes before mosaik shows it: in a file, a terminal, a browser or a message.
+"""Hide the secrets in a value before mosaik shows it in a file, a terminal, a browser or a message.
 
 Theory of operation
 -------------------
 A secret is known by its class, or else by the type that is declared for its position, because nothing stops a
-command from assigning a `str` to a field that is declared as `SecretStr`. `masked` walks a value beside a
-`Declared`, replaces each secret with `MASK`, and leaves out each field with ``exclude=True``.
+command from assigning a `str` to a field that is declared as `SecretStr`. `masked` walks a value together
+with a `Declared`, which describes its declared type, replaces each secret with `MASK`, and leaves out each
+field with ``exclude=True``.
 
 There is one walk, and one kind of `Declared` for each source of types. `declared` reads the annotations of
-the application's code. `mosaik.admin.state.declared` reads the schema in the log, for tools without it.
+the application's code. `mosaik.admin.state.declared` reads the schema in the log, for tools that lack the
+application's code.
 
-Only outputs call this package. Commands, queries and watches carry their values unmasked.
+Only code that shows values calls this package. Commands, queries and watches carry their values unmasked.
 """
 
 from mosaik.encoding.masking.annotated import declared as declared

@@ -1,4 +1,4 @@
-"""The `Declared` of an annotation, for values of the application's own classes."""
+"""Find out from the application's type annotations which parts of a value are secrets and must be masked."""
 
 import sys
 from collections.abc import Iterable, Mapping
@@ -18,15 +18,16 @@ _SECRET_CLASSES: Final = (*SECRET_CLASSES, "Secret")
 
 
 class _Undescribed:
-    """The type of the field that a class names in `__undescribed__`.
+    """A placeholder type for the field that a class names in its attribute `__undescribed__`.
 
-    A dict there has the fields of a class that this code lacks. Any of them may be a secret or excluded.
+    A dict in that field holds the fields of a class that the running code does not define. Any of them may be
+    a secret or excluded from output, so the whole dict is masked.
     """
 
 
 @lru_cache(maxsize=1024)
 def is_secret_class(cls: Any) -> bool:
-    """Return True for each of Pydantic's secrets, and for a class that derives from one."""
+    """Return True for Pydantic's `SecretStr`, `SecretBytes` and `Secret`, and for their subclasses."""
     module, bases = sys.modules.get("pydantic.types"), getattr(cls, "__mro__", ())
     return any(getattr(module, name, None) in bases for name in _SECRET_CLASSES)
 
@@ -38,12 +39,20 @@ def excluded_fields(cls: Any) -> frozenset[str]:
 
 
 def declared(annotation: Any = Any) -> Declared:
-    """Return what an annotation declares. A record follows its own class, whatever was declared for it."""
+    """Return the `Declared` that tells `masked` where the secrets are in a value with this annotation.
+
+    An object with fields is always masked by the annotations of its own class, even if another class was
+    declared for it.
+    """
     return _Annotated([annotation], {})
 
 
 class _Annotated(Declared):
-    """A union of annotations. ``known`` has one for each union, so that a walk can recognize a cycle."""
+    """The `Declared` for a place in a value whose type is the union of some annotations.
+
+    ``known`` caches one instance for each such union. `masked` needs that to recognize a value that contains
+    itself, because it compares the instances by identity.
+    """
 
     def __init__(self, annotations: Iterable[Any], known: dict[str, list["_Annotated"]]) -> None:
         self._annotations = [*annotations]

@@ -1,4 +1,7 @@
-"""Errors without the input that Pydantic quotes, which it has not yet turned into secrets."""
+"""Remove the input values that Pydantic quotes in its validation errors, because they may be secrets.
+
+Pydantic quotes the raw input, which it has not yet wrapped in a class such as `SecretStr`.
+"""
 
 from collections.abc import Iterator
 from typing import Any
@@ -20,7 +23,11 @@ def masked_text(error: BaseException) -> str:
 
 
 def masked_error(error: BaseException | None) -> BaseException | None:
-    """Return what a log shows of an error: itself, or else a copy of its chain with each `masked_text`."""
+    """Return a version of an error that is safe to log.
+
+    That is the error itself, unless a Pydantic validation error is in its chain of causes. The result is then
+    a copy of the whole chain, in which each error has its `masked_text`.
+    """
     if error is None or not any(map(_quotes_input, _chain(error))):
         return error
     return _copy(error, {})

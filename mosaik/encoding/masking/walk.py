@@ -1,4 +1,4 @@
-"""`masked`, which walks a value beside its declared type."""
+"""`masked`, which replaces the secrets in a value with asterisks, guided by the value's declared type."""
 
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable, Mapping, Set
@@ -26,7 +26,7 @@ _KEPT_MAPPINGS: Final[dict[Any, Any]] = {OrderedDict: OrderedDict, Counter: Coun
 
 
 class Masked(str):
-    """Takes the place of a secret. As keys, two of them stay apart."""
+    """The asterisks that replace a secret. They are hashed by identity, so masked keys stay distinct."""
 
     __slots__ = ()
 
@@ -34,12 +34,12 @@ class Masked(str):
         return id(self)
 
     def get_secret_value(self) -> str:
-        """Return the mask. A model's serializer asks each secret for its value."""
+        """Return the asterisks. Pydantic's serializer calls this method on each secret in a model."""
         return MASK
 
 
 class Parts(NamedTuple):
-    """The declared types of the parts of a container or a record, for masking secrets.
+    """The declared types of the items of a container or the fields of an object, for masking secrets.
 
     Attributes:
         key: The type of a mapping's keys.
@@ -66,7 +66,7 @@ class Declared:
     has_others = False
 
     def hides(self, value: object) -> bool:
-        """Return True if a value at this position is a secret. Only a type with `has_secret` is asked.
+        """Return True if a value with this declared type must be masked. Call it only if `has_secret` is set.
 
         A text in a union such as ``SecretStr | str`` may be meant as either, so it counts as a secret.
         """
@@ -75,20 +75,20 @@ class Declared:
         return value is not None and value is not UNSET
 
     def is_secret_class(self, cls: type) -> bool:
-        """Return True if the instances of a class are secrets at any position."""
+        """Return True if the instances of a class must be masked, whatever type was declared for them."""
         return False
 
     def parts(self, value: Any) -> Parts:
-        """Return the types within a container or a record that is at this position."""
+        """Return the declared types of the items or fields of `value`, which has this declared type."""
         return Parts(self, {}, self)
 
 
 def masked(value: Any, of: Declared, *, for_model_dump: bool = False) -> Any:
-    """Return a value with a `Masked` for each secret, and without excluded fields.
+    """Return a value with asterisks in place of each secret, and without the fields that have `exclude=True`.
 
-    The value is not changed, and shares with the result each part that hides nothing. An excluded field of
-    a dataclass becomes `UNSET`. With ``for_model_dump``, a model keeps its excluded fields, because Pydantic
-    leaves them out itself, and a computed field may read them.
+    The value is not changed. Its parts that need no masking are shared with the result, and not copied. An
+    excluded field of a dataclass becomes `UNSET`. With ``for_model_dump``, a Pydantic model keeps its
+    excluded fields, because Pydantic leaves them out itself, and a computed field may read them.
     """
     try:
         return _Walk(for_model_dump=for_model_dump).visit(value, of)
@@ -97,12 +97,13 @@ def masked(value: Any, of: Declared, *, for_model_dump: bool = False) -> Any:
 
 
 class _Kind(NamedTuple):
-    """How the walk copies the values of a class.
+    """The functions with which `masked` takes apart the values of one class and builds their masked copies.
 
     Attributes:
         split: Returns the parts of a value, each with its name, key or position.
         build: Takes the value, its empty copy and the masked parts, and returns the finished copy.
-        empty: Returns the copy that a part which contains the value gets. An immutable class has none.
+        empty: Returns the copy before it is filled, so that a value that contains itself can refer to its
+            copy. It is None for an immutable class.
     """
 
     split: Callable[[Any], Iterable[tuple[Any, Any]]]
@@ -146,7 +147,7 @@ class _Walk:
         return results[visit][1]
 
     def _masked_parts(self, value: Any, of: Declared, kind: _Kind) -> dict[Any, Any] | None:
-        """Return the parts that are shown, or None if the value hides nothing."""
+        """Return the masked items or fields of a value, or None if nothing in it is masked or left out."""
         of_keys, named, other = of.parts(value)
         shown: dict[Any, Any] = {}
         is_changed, has_keys = False, kind.has_keys
@@ -188,7 +189,10 @@ def _kind_of(cls: Any) -> _Kind | None:
 
 
 def _empty_mapping(value: Any) -> Any:
-    """A mask may not fit among the keys of a sorted mapping, so most become a plain dict."""
+    """Return the empty mapping into which the masked items of `value` are copied.
+
+    Most classes become a plain dict, because a masked key may not fit among the keys of a sorted mapping.
+    """
     return _KEPT_MAPPINGS.get(value.__class__, dict)()
 
 

@@ -68,16 +68,15 @@ _RESERVED_IDS: Final = 1 << 32
 
 
 def lock_prefix(name: str) -> str:
-    """Return the key prefix of a lock's events.
+    """Return the key prefix of the events that announce each new holder of a lock.
 
-    The value of such an event is the value that the new holder passed, or None if the lock became
-    free.
+    The value of such an event is the value that the new holder passed, or None if the lock became free.
     """
     return f"{INTERNAL}{name}{INTERNAL}"
 
 
 def grant_key(name: str, lease: int) -> str:
-    """Return the key of the event that grants a lock to a lease."""
+    """Return the key of the event which announces that the lease now holds the lock ``name``."""
     return f"{lock_prefix(name)}{lease}"
 
 
@@ -86,10 +85,11 @@ def _size_of(record: LeaseRecord) -> int:
 
 
 class LeaseTable:
-    """The leases of a store, and the queues of its locks. Each change of a holder goes to `history`.
+    """Holds the leases of a key-value store, and for each lock the queue of leases that want it.
 
-    `records` is in the order of the grants, and `timers` has one timer per lease, with its id. All generated
-    ids are from `first_id` to `last_id`. `size` is the bytes that count towards the quota.
+    Each change of a lock's holder is recorded as an event in `history`. `records` is in the order in which
+    the leases were created, and `timers` has one expiry timer per lease id. All generated ids are from
+    `first_id` to `last_id`. `size` is the bytes that count towards the store's quota.
     """
 
     def __init__(self, history: EventHistory) -> None:
@@ -116,10 +116,11 @@ class LeaseTable:
         self._queues.clear()
 
     def start_cluster(self, time_ms: int, checksum: int) -> None:
-        """Mark all leases as inherited from an earlier cluster, and skip a pseudo-random number of ids.
+        """Invalidate all leases when the group starts again as a new cluster, as after a restore.
 
-        ``time_ms`` and ``checksum`` are the log time and the checksum of the new cluster's first
-        entry.
+        The leases are marked as inherited: they can no longer be renewed, and end when their timers fire. A
+        pseudo-random number of ids is skipped, so that no id of the earlier cluster is given out again.
+        ``time_ms`` and ``checksum`` are the timestamp and the checksum of the new cluster's first log entry.
         """
         # With 48 bits, ids stay exact as JSON numbers.
         self.last_id += int.from_bytes(Digest(f"{time_ms}/{checksum}")[:6])
@@ -159,18 +160,28 @@ class LeaseTable:
         return id
 
     def adopt(self, lease: ImportedLease, at: ApplyContext) -> None:
-        """Start an imported lease in the entry ``at``, with the time that it had left."""
+        """Start a lease that was imported from another store, with the time that it had left there.
+
+        ``at`` describes the log entry that is being applied.
+        """
         spent = self.spent[lease.id] = float(lease.ttl - lease.remaining)
         index, renewed_ms = int(at.cursor.index), at.time_ms - int(spent * 1000)
         self.add(LeaseRecord(lease.id, float(lease.ttl), index, renewed_ms, caller=IMPORTED))
 
     def is_alive(self, id: int) -> bool:
-        """Return True if a lease that this cluster granted to a client has not ended."""
+        """Return True if the lease exists and a client may use it.
+
+        A client cannot use the internal lease that implements one key's time to live, nor a lease from before
+        the group started again as a new cluster.
+        """
         record = self.records.get(id)
         return record is not None and not record.is_private and not record.is_inherited
 
     def renew(self, id: int, at: ApplyContext) -> float:
-        """Restart a lease's TTL in the entry ``at``, and return it. Return 0 if the lease has ended."""
+        """Restart a lease's time to live (TTL), and return the TTL in seconds, or 0 if the lease has ended.
+
+        ``at`` describes the log entry that is being applied.
+        """
         if not self.is_alive(id):
             return 0.0
         self.spent.pop(id, None)
@@ -184,9 +195,11 @@ class LeaseTable:
         return LeaseIds(tuple(ids[:MAX_PAGE_ITEMS]), len(ids) > MAX_PAGE_ITEMS)
 
     def checkpoint(self, checkpoint: Checkpoint, at: Cursor) -> bool:
-        """Advance the leases' clock by a `Checkpoint` in the log entry ``at``.
+        """Apply a `Checkpoint`, which advances the replicated clock by which leases age.
 
-        Return False if it is invalid.
+        The clock tells a new leader how much of each lease's time has passed. Change nothing and return False
+        if the checkpoint was made in another term than that of its log entry ``at``, or would turn the clock
+        back.
         """
         if checkpoint.term != at.term or not self.timers.clock <= checkpoint.clock < inf:
             return False
@@ -205,7 +218,11 @@ class LeaseTable:
         return Expire(id, self.records[id].renewed, term)
 
     def is_valid(self, expire: Expire, at: Cursor) -> bool:
-        """Return True if an `Expire` in entry ``at`` names the lease's last renewal and that entry's term."""
+        """Return True if an `Expire` command, in the log entry ``at``, may still end its lease.
+
+        The command is out of date if the lease was renewed after the leader proposed it, or if it was
+        proposed in another term than that of the entry.
+        """
         record = self.records.get(expire.lease)
         return record is not None and expire.renewed == record.renewed and expire.term == at.term
 
@@ -254,7 +271,7 @@ class LeaseTable:
         self.records[id] = replace(record, token=token)
 
     def claim(self, id: int) -> Claim | None:
-        """Return a lease's `Claim` on the lock that it holds or awaits, or None unless the lease is alive."""
+        """Return whether a lease holds its lock or still waits, as a `Claim`. Return None if it has ended."""
         if not self.is_alive(id):
             return None
         return Claim(id, self.records[id].token, self._history.revision_so_far)

@@ -1,4 +1,4 @@
-"""The results and the rejection of `KeyValue`."""
+"""The result types of the `KeyValue` store, and the error with which it refuses a request."""
 
 from __future__ import annotations
 
@@ -116,9 +116,10 @@ class LeaseIds(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """A lease's place in the queue of a lock.
+    """Says whether a lease holds the lock that it asked for, or still waits in the lock's queue.
 
-    `token` is the fencing token, or 0 while the lease waits. An event after `revision` announces the grant.
+    `token` is the fencing token, or 0 while the lease waits. A waiter learns that it has the lock by watching
+    the events after `revision`.
     """
 
     lease: int

@@ -42,7 +42,7 @@ def is_internal(name: str) -> bool:
 
 
 def replaces_method(cls: type, name: str, value: object) -> bool:
-    """Return True if an assignment replaces a method with a callable, as a test's mock does."""
+    """Return True if assigning `value` to `name` replaces a method of `cls`, as a test's mock does."""
     # On the class, a command or query reads as the struct of its calls.
     return callable(value) and isroutine(getattr_static(cls, name, None))
 

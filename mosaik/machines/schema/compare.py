@@ -2,15 +2,16 @@
 
 Theory of operation
 -------------------
-Attributes, fields and members are paired by their stored names, and classes by their tags or by `renames`.
-Whatever has no partner was added or removed. A call names no class, so the records in its arguments are
-paired by their positions, and compared by their `wire`.
+Attributes, fields and enum members are paired by their stored names. Classes are paired by their *tags*, the
+names under which they are stored, or by `renames`. Whatever has no partner was added or removed. An encoded
+call names no class, so the classes in its arguments are paired by their positions, and compared by their
+encoding (`wire`).
 
 Where one release both removes and adds, the new thing may be the old one under another name, or something
 else. The description cannot tell, so that is a kind of change of its own, which is refused.
 
-Each change has the roles that it concerns. A class that is both stored and returned is compared once, and
-gets the stricter verdict.
+Each change has the *roles* that it concerns: whether the machine stores, receives or returns the changed
+type. A class that is both stored and returned is compared once, and gets the stricter verdict.
 
 Each comparison names the properties that it covers. A difference in any other is `Kind.UNKNOWN`, so a
 property that the model gains is refused until it has a rule.
@@ -50,7 +51,7 @@ from mosaik.primitives.call_names import TASK_PREFIX, describe_call
 
 
 class Kind(Enum):
-    """The kinds of schema changes. `verdicts` has the verdict and the message for each."""
+    """The kinds of schema changes. The module `verdicts` says for each whether it is safe to deploy."""
 
     ADDED = auto()
     FIELD_ADDED = auto()
@@ -114,17 +115,16 @@ class Kind(Enum):
 
 
 class Change(NamedTuple):
-    """One difference between two schemas, before it has a verdict.
+    """One difference between two schemas, before it is judged safe or unsafe.
 
     Attributes:
         subject: What has changed, in the words of the code, such as "field Order.note".
-        field: The tag of the class that has changed, and for `Kind.FIELD_ADDED` the field's stored
-            name. For a change within an argument, the tag is empty and the name is a path.
-        call: The name of the command, query or task that has changed, or "" for a change of a
-            class.
-        hint: The part of the remedy that depends on the change.
+        field: The stored name of the class that has changed, and for `Kind.FIELD_ADDED` the field's stored
+            name. For a change within an argument, the first is empty and the second is a path.
+        call: The name of the command, query or task that has changed, or "" for a change of a class.
+        hint: Text for the advice to the developer that depends on this change.
         roles: How the machine uses what has changed: stored, sent or returned.
-        is_sent: Whether it is within a class that commands take too, which limits the remedies.
+        is_sent: Whether it is within a class that commands take too, which limits what can be advised.
     """
 
     kind: Kind
@@ -139,7 +139,7 @@ class Change(NamedTuple):
 
 
 def compare(machine: str, old: Schema, new: Schema, history: History, version: int) -> list[Change]:
-    """Return the changes from the schema `old`, in force at `version`, to the code's schema `new`."""
+    """Return the changes from `old`, the group's schema at machine `version`, to the code's schema `new`."""
     renames = find_renames(old, new, history)
     changes = [
         Change(Kind.CLASS_RENAMED, f"class {tag}", tag, to, roles=old.roles[tag] & NAMED)
@@ -177,7 +177,7 @@ class _Comparison:
             )
 
     def _tagged(self, tag: str) -> Iterator[Change]:
-        """Compare the old and the new class with this tag. Either schema may lack it."""
+        """Yield the changes to the class that is stored under the name `tag`. Either schema may lack it."""
         old, new = self._old.classes.get(tag), self._new.classes.get(tag)
         before, after = (each.roles.get(tag, NO_ROLE) for each in (self._old, self._new))
         kept, gained = before & after & NAMED, self._live.roles.get(tag, NO_ROLE) & ~before & NAMED
@@ -270,10 +270,10 @@ class _Comparison:
         *,
         field_roles: Role = NO_ROLE,
     ) -> Iterator[Change]:
-        """Compare the old and the new type at a path.
+        """Yield the changes from the old to the new type of the attribute, field or result at `path`.
 
-        If the type belongs to a field or attribute that a new one could replace, `field_roles`
-        tells how the machine uses it. That decides which remedy is suggested.
+        If the developer could replace that field or attribute with a new one, `field_roles` tells whether the
+        machine stores, receives or returns it. That decides which fix is suggested.
         """
         roles = Role.STORED if Role.STORED in roles else NAMED
         for where, before, after in converted_positions(old, new, path) if old != new else ():
@@ -304,10 +304,10 @@ class _Comparison:
                 yield Change(Kind.WIDENED, subject, new=spell(gained))
 
     def _has_no_union(self, lost: list[Alternative], gained: list[Alternative]) -> bool:
-        """Return True if a type change cannot go through a release with a union of the old and the new type.
+        """Return True if a type change cannot be made through an interim release that declares ``Old | New``.
 
-        An index or a backfill does not accept a union of containers, and a key cannot be a union of
-        two enums.
+        An index or a backfill (a gradual update of the stored rows) does not accept a union of containers,
+        and a key cannot be a union of two enums.
         """
         sides = (self._old, lost), (self._new, gained)
         has_enums = all(
@@ -322,7 +322,10 @@ class _Comparison:
         return is_named and not self._old.roles.get(tag, NO_ROLE) & roles
 
     def _changes_enum_values(self, old: Type, new: Type) -> bool:
-        """Return True if a change of ``use_enum_values`` makes code read something that compares unequal."""
+        """Return True if toggling Pydantic's ``use_enum_values`` would break comparisons with old values.
+
+        An earlier enum member would be read where the code expects its plain value, or the reverse.
+        """
         for tag in set(map(tag_of, old)) & set(map(tag_of, new)) & self._new.classes.keys():
             had_values, has_values = EnumValue(tag) in old, EnumValue(tag) in new
             if had_values != has_values and (had_values or not self._new.classes[tag].scalar):
@@ -413,11 +416,11 @@ class _Comparison:
         roles: Role,
         named: Role,
     ) -> Iterator[Change]:
-        """Compare the members of an enum.
+        """Yield the changes between the old and the new members of an enum.
 
-        `roles` are the ways in which the machine uses the enum, and in all of them a value must
-        keep its meaning. `named` are those among them in which a member's name is encoded, and must
-        keep its meaning too.
+        `roles` says where the machine uses the enum: in its state, in arguments or in results. In all of
+        them, a member's value must keep its meaning. `named` says in which of them the member's name is
+        encoded, so that the name must keep its meaning too.
         """
         reserved = self._history.removed_members.get(tag, {})
         known = reserved | {name: each.value for name, each in old.items()}
@@ -453,7 +456,7 @@ class _Comparison:
 
 
 class _Arguments:
-    """Compares the encoded arguments in two trees of commands and tasks, or of queries."""
+    """Finds the changes to the arguments of commands and tasks, or of queries, between two releases."""
 
     def __init__(self, machine: str, old: Tree, role: Role) -> None:
         self._machine = machine
@@ -522,7 +525,7 @@ class _Arguments:
             yield self._change(Kind.RETIRED if new.retired else Kind.ADDED, new)
 
     def _omission(self, old: Part, new: Part) -> Iterator[Change]:
-        """Yield changes to an argument's or field's position, to whether it is optional, or is omitted."""
+        """Yield changes to an argument's or field's position, and to whether a call may leave it out."""
         before, after = old.slot, new.slot
         if before.position != after.position:
             yield self._change(Kind.MOVED, new)
@@ -563,9 +566,9 @@ class _Arguments:
                 yield self._change(Kind.WIDENED, new, new=what)
 
     def _meanings(self, old: Part, new: Part) -> Iterator[Change]:
-        """Report each encoded value that now stands for a differently named member of another enum.
+        """Yield a change if an argument's enum was replaced, so that an encoded value means another member.
 
-        `_members` compares an enum that both schemas have.
+        `_Comparison._members` handles an enum that both schemas have.
         """
         for label in sorted(old.meanings.keys() & new.meanings.keys()):
             before, after = old.meanings[label], new.meanings[label]

@@ -99,9 +99,9 @@ def _is_literal(value: Any) -> bool:
 
 
 def _is_pure_code(code: CodeType, function: FunctionType, callers: tuple[Any, ...]) -> bool:
-    """Return True if `code` uses only names that cannot vary.
+    """Return True if the bytecode `code` refers to nothing whose value could differ between calls.
 
-    It is `function`'s code, or is nested in that.
+    `code` belongs to `function`, or to a function that is nested in it.
     """
     #: What the instructions so far have named, as in ``module.Enum.MEMBER``.
     named: Any = _MISSING

@@ -1,6 +1,7 @@
-"""Recognize the type changes that mosaik converts by itself, without the application's `migrate`.
+"""Recognize the type changes between releases for which mosaik converts the stored values by itself.
 
-A text becomes the member of a `StrEnum` that has it as its value, and a dict becomes a `Table`.
+These need no `migrate` method in the application. A text becomes the member of a `StrEnum` that has it as its
+value, and a dict becomes a `Table`.
 """
 
 from collections.abc import Iterator
@@ -37,7 +38,7 @@ def is_dict(each: Alternative) -> bool:
 
 
 def is_table(each: Alternative) -> bool:
-    """Return True for a `Table`."""
+    """Return True if a member of a union is mosaik's mapping type `Table`."""
     return isinstance(each, Container) and each.name == "Table"
 
 
@@ -49,7 +50,11 @@ def convertible(lost: list[Alternative], after: Type, new: Schema) -> list[Alter
 
 
 def converted_positions(old: Type, new: Type, path: str = "") -> Iterator[tuple[str, Type, Type]]:
-    """Yield what `matching_positions` does, and also pair the keys and values of a dict turned `Table`."""
+    """Walk two types in parallel, and yield each position's path with the old and the new type there.
+
+    Unlike `matching_positions`, this also descends into the keys and values of a dict that has become a
+    `Table`.
+    """
     for position, before, after in matching_positions(old, new, path):
         yield position, before, after
         dicts = [it for it in uncovered(before, after) if isinstance(it, Container) and is_dict(it)]

@@ -14,7 +14,10 @@ _SETS: Final = ("set", "frozenset", "Set", "MutableSet")
 
 
 def key_classes(schema: Schema) -> set[str]:
-    """Return the tags of the classes in the keys of attributes. Their values determine the sort keys."""
+    """Return the stored names of the classes that occur in the keys of the machine's dict and set attributes.
+
+    The values of these classes determine the order in which the entries are stored.
+    """
     keys = [
         each.arguments[0]
         for attribute in schema.attributes.values()
@@ -25,14 +28,18 @@ def key_classes(schema: Schema) -> set[str]:
 
 
 def item_classes(schema: Schema) -> set[str]:
-    """Return the tags of the classes that occur within the items of stored sets."""
+    """Return the stored names of the classes that occur within the items of sets in the machine's state."""
     stored = schema.reachable(each.type for each in schema.attributes.values())
     sets = (each for each in stored if isinstance(each, Container) and each.name in _SETS)
     return set(map(tag_of, schema.reachable(each.arguments[0] for each in sets)))
 
 
 def equality_changes(tag: str, old: Schema, new: Schema) -> Iterator[tuple[str, str, str]]:
-    """Yield each change in how a class that is used as a key compares, as (subject, old, new)."""
+    """Yield each change to the equality of the class stored as `tag`, if both schemas use it in keys.
+
+    Each change is three texts for a message: what has changed, how it compared before, and how it compares
+    now.
+    """
     if tag not in new.classes or not (changes := [*_differences(tag, old, new)]):
         return
     if all(tag in map(tag_of, each.reachable(_keys(each))) for each in (old, new)):

@@ -1,7 +1,8 @@
 """`History`: the names and values that earlier releases of a machine have used, and that stay reserved.
 
-Rows keep the former tag of a renamed class. Clients, events and cached results may hold what was removed. So
-no later code may give those another meaning.
+The stored state keeps the former *tag* of a renamed class, which is the name under which the class is stored.
+Clients, events and cached results may hold what was removed. So no later code may give those names and values
+another meaning.
 """
 
 from __future__ import annotations
@@ -15,16 +16,19 @@ from mosaik.machines.schema.wire import DeletedParts
 
 
 class History(Node, frozen=True):
-    """The names and values that a group's earlier schemas have used. A schema file has no history.
+    """The names and values that a group's earlier schemas have used, and that later code must not reuse.
+
+    Only a group's log records them; a dumped schema file does not. A *tag* is a class's stored name.
 
     Attributes:
         former_tags: The present tag of each renamed class, by each tag that the class had before.
         removed_classes: The names of the fields that each removed class had, by its tag.
-        removed_members: The values of removed enum members, by the enum's tag and the member's
-            name.
-        retired_fields: The stored names that each class has lost, by its tag. Older clients still have them.
+        removed_members: The values of removed enum members, by the enum's tag and the member's name.
+        retired_fields: The stored names of the fields that each class has lost, by its tag. Older clients
+            still have them.
         has_converted: Whether earlier results or events may have a type that has since been converted.
-        deleted_arguments: The retired parts of calls that the code has deleted; see `calls.retired`.
+        deleted_arguments: The `Retired()` arguments and fields of calls that the code has deleted; see
+            `calls.retired`.
     """
 
     former_tags: dict[str, str] = {}

@@ -1,6 +1,7 @@
-"""Detect the classes that a release has renamed without `__tag__`, and apply the renames to a schema.
+"""Detect the classes that a release has renamed, and apply the renames to a schema.
 
-A class is renamed only if its position says so: the old class is gone, a new one is in its position, and
+A class is stored under its *tag*, which changes with the class's name unless `__tag__` fixes it. A class
+counts as renamed only if its position says so: the old class is gone, a new one is in its position, and
 neither shares a union with another class. Its fields prove nothing, because `Delivered(at)` looks like
 `Shipped(at)`.
 """
@@ -40,10 +41,10 @@ Renames = Mapping[str, str]
 
 
 def find_renames(old: Schema, new: Schema, history: History) -> Renames:
-    """Return the new tag of each class that was renamed between two schemas, by its old tag.
+    """Return a dict from the old to the new stored name of each class that was renamed between two schemas.
 
-    If the evidence conflicts, the classes in the state and in commands' results count before those
-    in queries' results.
+    If the evidence conflicts, the classes in the state and in commands' results take precedence over those in
+    queries' results.
     """
     renames = _find(old, new, history, Role.STORED | Role.RETURNED)
     of_queries = _find(renamed_schema(old, renames), new, history, NAMED)
@@ -70,10 +71,10 @@ def _find(old: Schema, new: Schema, history: History, roles: Role) -> dict[str, 
 
 
 def _only_in(schema: Schema, other: Schema, roles: Role) -> set[str]:
-    """Return the tags of the classes that have one of `roles` in `schema`, but not in `other`.
+    """Return the stored names of the classes that `schema` uses in one of `roles`, but `other` does not.
 
-    An enum that both schemas have does not count, because its values must keep their meaning
-    however it is used.
+    A role is a kind of use, such as in the state or in results. An enum that both schemas have is left out,
+    because its values must keep their meaning however it is used.
     """
     return {
         tag
@@ -89,7 +90,10 @@ def _tags_in(schema: Schema, union: Type) -> set[str]:
 
 
 def _positions_of(schema: Schema, roles: Role) -> dict[tuple[str, str], Type]:
-    """Return the types of the attributes, results and fields that have one of these roles."""
+    """Return the declared types of the machine's attributes and results, and of its classes' fields.
+
+    Only the classes that are used in one of the ways in `roles`, such as in the state, are included.
+    """
     positions = {("", name): each.type for name, each in schema.attributes.items()}
     for name, call in schema.calls.items():
         if Role.QUERY_RETURNED in roles or not call.is_query:
@@ -120,12 +124,12 @@ def _classes_at_one_position(old: Schema, new: Schema, roles: Role) -> Iterator[
 
 
 def renamed_keys(by_tag: Mapping[str, T], renames: Renames) -> dict[str, T]:
-    """Return a copy of a mapping by class tag, with each renamed tag replaced by the new one."""
+    """Return a copy of a mapping by classes' stored names, with the renames applied to its keys."""
     return {renames.get(tag, tag): each for tag, each in by_tag.items()}
 
 
 def renamed_history(history: History, renames: Renames) -> History:
-    """Return a history with the renames applied, and each old tag added to its `former_tags`."""
+    """Return the record of earlier releases with the renames applied, and the old class names reserved."""
     former = {old: renames.get(tag, tag) for old, tag in history.former_tags.items()} | {**renames}
     return replace(
         history,
@@ -136,7 +140,7 @@ def renamed_history(history: History, renames: Renames) -> History:
 
 
 def renamed_schema(schema: Schema, renames: Renames) -> Schema:
-    """Return a schema in which each renamed class, and each reference to it, has the new tag."""
+    """Return a schema in which each renamed class, and each reference to it, has the new stored name."""
     if not renames:
         return schema
     # A class that only calls have may be in the way.

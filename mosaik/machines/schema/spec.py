@@ -1,4 +1,7 @@
-"""Read and write the JSON document in `MachineSpec.contents`, which decodes to a `SpecContents`."""
+"""Read and write a `MachineSpec`, or spec: the record of a machine's version and schema in the log.
+
+The schema is a JSON document in `MachineSpec.contents`, which decodes to a `SpecContents`.
+"""
 
 from functools import lru_cache
 from typing import Final
@@ -18,17 +21,20 @@ _decode: Final = lru_cache(maxsize=16)(msgspec.json.Decoder(SpecContents).decode
 
 
 def contents_of(spec: MachineSpec) -> SpecContents:
-    """Decode a spec's contents. The result is cached, and is empty for a plain `StateMachine`."""
+    """Decode the schema and the defaults that a spec holds.
+
+    The result is cached, and is empty for a plain `StateMachine`.
+    """
     return _decode(spec.contents or b"{}")
 
 
 def with_contents(spec: MachineSpec, contents: SpecContents) -> MachineSpec:
-    """Return a spec with other contents."""
+    """Return a copy of a spec whose JSON document is the encoding of ``contents``."""
     return replace(spec, contents=_encode(contents))
 
 
 def with_defaults(spec: MachineSpec, defaults: EncodedDefaults) -> MachineSpec:
-    """Return a spec with other defaults."""
+    """Return a copy of a spec that records these default values for attributes, fields and arguments."""
     contents = contents_of(spec)
     if contents.defaults == defaults:
         return spec
@@ -37,7 +43,10 @@ def with_defaults(spec: MachineSpec, defaults: EncodedDefaults) -> MachineSpec:
 
 @lru_cache(maxsize=16)
 def for_clients(spec: MachineSpec) -> MachineSpec | None:
-    """Return a `Machine`'s spec without the defaults of attributes, which a client may not read."""
+    """Return the spec to send to clients, or None if the state machine is not a `Machine`.
+
+    The default values of the machine's attributes are removed, because a client may not read them.
+    """
     if not spec.is_of_machine:
         return None
     return with_defaults(spec, replace(contents_of(spec).defaults, attributes={}))
@@ -65,7 +74,7 @@ def structure_of(spec: MachineSpec) -> bytes:
 
 
 def require_well_formed(spec: MachineSpec) -> None:
-    """Raise `CodecError` unless a peer's spec can be read."""
+    """Raise `CodecError` unless the schema in a spec that a peer has sent can be decoded and used."""
     try:
         structure_of(spec)
         contents = contents_of(spec)

@@ -37,7 +37,7 @@ CONTAINERS: Final[dict[str, frozenset[str]]] = {
 def uncovered(one: Type, other: Type) -> list[Alternative]:
     """Return the members of the union `one` that allow some value which the union `other` does not.
 
-    Classes count by their tags, whatever their fields are.
+    Two classes count as the same if they have the same stored name, whatever their fields are.
     """
     return [each for each in one if not any(_covers(wide, each) for wide in other)]
 

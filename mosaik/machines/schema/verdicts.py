@@ -1,7 +1,7 @@
-"""Give each kind of schema change a verdict and a message.
+"""Decide for each kind of schema change what it needs before it can be deployed, and word the message.
 
-If the changed class is used in several ways, such as stored and returned, the strictest verdict
-applies.
+That decision is the change's `Verdict`. If the changed class is used in several ways, such as stored and
+returned, the strictest verdict applies.
 """
 
 from collections.abc import Callable
@@ -14,10 +14,10 @@ from mosaik.state_machine.protocol.schema_change import SchemaChange, Verdict
 
 
 class _Rule(NamedTuple):
-    """The verdict and the message templates for one kind of change.
+    """The verdict and the message templates for one kind of schema change.
 
-    The templates can use the fields of a `Change`, the `version` in force and the `next` one. `instead` is
-    the remedy that works for any change of a call.
+    The templates can use the fields of a `Change`, the group's current machine `version` and the `next` one.
+    They can also use `instead`, the advice to add a new command or task instead of changing the existing one.
     """
 
     verdict: Verdict
@@ -380,11 +380,11 @@ _OF_LOG: Final = Role.STORED | Role.SENT | Role.RETURNED
 
 
 def judge(change: Change, version: int, default_flaw: Callable[[str, str], str]) -> SchemaChange:
-    """Return a change's verdict and message, given the machine version in force.
+    """Return whether a schema change can be deployed, with a message and advice for the developer.
 
-    `default_flaw` says why the default of a new field cannot be filled into values that were
-    written earlier, or returns "". The schema cannot tell that, because it takes a call of the
-    field's factory.
+    `version` is the group's current machine version. `default_flaw` says why the default of a new field
+    cannot be filled into values that were written earlier, or returns "". The schema cannot tell that,
+    because finding out requires calling the field's default factory.
     """
     flaw = default_flaw(*change.field) if change.kind is Kind.FIELD_ADDED else ""
     rules = [
@@ -424,9 +424,9 @@ def _rule(kind: Kind, role: Role, *, has_flaw: bool) -> _Rule:
 
 
 def _for_query(rule: _Rule, kind: Kind) -> _Rule:
-    """Relax a rule for a change that affects only queries.
+    """Return a more lenient rule for a schema change that affects only queries.
 
-    No query or query result is stored, so the change can fail only a client with other code.
+    No query or query result is stored, so the change can only break a client that runs another release.
     """
     if rule.verdict is Verdict.ADDITION and kind is not Kind.RETIRED:
         return _Rule(Verdict.FREE, f"{rule.text} was added")

@@ -1,7 +1,8 @@
-"""The part of a `Schema` that says how calls encode their arguments.
+"""The part of a `Schema` that says how commands, queries and tasks encode their arguments.
 
-Rows, results and events name the class of each value. A call is plain MessagePack, so its bytes do not follow
-from the annotations alone: a record may be an array or a map, have a tag, or leave out a default.
+The stored state, results and events name the class of each value. A call is plain MessagePack, so its bytes
+do not follow from the annotations alone: a class may be encoded as an array or a map, have a tag that
+identifies it, or leave out a default.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ from mosaik.machines.schema.node import Node
 
 
 class Retirement(Node, frozen=True):
-    """Describes an argument or field with `Retired()`; see `mosaik.machines.schema.calls.retired`.
+    """Describes an argument or field that is marked `Retired()` for removal.
+
+    See `mosaik.machines.schema.calls.retired`.
 
     Attributes:
         default: The only encoded value that it may have, or empty bytes if it must be absent.
-        order: The fields of its call or class in declared order, which is their order in an
-            idempotency fingerprint.
+        order: The fields of its call or class in declared order. The hash of a command that goes with an
+            idempotency key uses this order.
     """
 
     default: bytes
@@ -28,7 +31,11 @@ class Retirement(Node, frozen=True):
 
 
 class Nested(Node, frozen=True):
-    """A reference to a record class in a call: the class's tag, its `Form` number and its union tag."""
+    """A reference from an argument's type to a class with fields, such as a dataclass.
+
+    `name` is the class's stored name, and `form` selects one of the class's encodings (see `Form`). In a
+    union, the value `tag` under the key `tag_field` identifies the class.
+    """
 
     name: str
     form: int = 0
@@ -84,7 +91,10 @@ class Form(Node, frozen=True):
 
 
 class Deleted(Node, frozen=True):
-    """A retired argument or field that the code has deleted, with the forms of the classes in it."""
+    """Describes an argument or field that was marked `Retired()` and then deleted from the code.
+
+    Older callers may still send it, so its type (`slot`) and the encodings of its classes (`forms`) are kept.
+    """
 
     slot: Slot
     forms: dict[str, tuple[Form, ...]] = {}
@@ -95,17 +105,17 @@ DeletedParts: TypeAlias = dict[str, dict[str, Deleted]]
 
 
 def full_slot(slot: ShortSlot) -> Slot:
-    """Expand a slot that is abbreviated to its only label. Return a full `Slot` unchanged."""
+    """Return an argument's type description as a `Slot`, expanding the short form, which is a type name."""
     return Slot((slot,)) if isinstance(slot, str) else slot
 
 
 def short_slot(slot: Slot) -> ShortSlot:
-    """Abbreviate a slot to its label if it has nothing but that one label."""
+    """Return only the type's name, such as "int", if a `Slot` says nothing else, or else the slot."""
     return slot.labels[0] if slot.labels and slot == Slot(slot.labels[:1]) else slot
 
 
 def _tags_in(slots: Mapping[str, ShortSlot]) -> Iterator[str]:
-    """Yield the tags of the classes that some slots refer to, also within their containers."""
+    """Yield the stored names of the classes that these argument types refer to, also within containers."""
     for slot in slots.values():
         if isinstance(slot, Slot):
             yield from slot.enums
@@ -116,7 +126,7 @@ def _tags_in(slots: Mapping[str, ShortSlot]) -> Iterator[str]:
 def forms_within(
     slots: Iterable[Mapping[str, ShortSlot]], forms: Mapping[str, tuple[Form, ...]]
 ) -> dict[str, tuple[Form, ...]]:
-    """Return the `Form`s of all classes that some slots refer to, directly or not, by tag."""
+    """Return the encodings of all classes that these argument types use, at any depth, by stored name."""
     found: dict[str, tuple[Form, ...]] = {}
     pending = [tag for each in slots for tag in _tags_in(each)]
     while pending:
@@ -129,7 +139,7 @@ def forms_within(
 def renamed_slots(
     slots: Mapping[str, ShortSlot], renames: Mapping[str, str]
 ) -> dict[str, ShortSlot]:
-    """Return the slots with each renamed class's tag replaced by the new one."""
+    """Return these argument types with the stored name of each renamed class replaced by its new one."""
 
     def renamed(slot: Slot) -> Slot:
         return replace(

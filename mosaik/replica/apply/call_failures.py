@@ -19,7 +19,8 @@ _NOTE: Final = "The query ran on node "
 def report_query_failure(port: CorePort, index: int, method: type, error: Exception) -> None:
     """Count and log a query's exception.
 
-    Add the node and the log index to it as a note for a local caller.
+    Also add a note to the exception, which tells a local caller the node and the log index at which the query
+    ran.
     """
     port.call_health.on_failure("query", name_of(method), error)
     with suppress(AttributeError, TypeError):  # It may be frozen.

@@ -30,9 +30,9 @@ class Commands(msgspec.Struct, gc=False):
 
 
 def to_columns(entries: Sequence[Entry[Any]]) -> list[Commands | Entry[Any]]:
-    """Merge each run of consecutive command entries of one term into a `Commands`.
+    """Return the entries, with consecutive command entries of one term merged into one `Commands` object.
 
-    Keep other entries as is.
+    Other entries are returned unchanged.
     """
     joined: list[Commands | Entry[Any]] = []
     commands = None

@@ -1,4 +1,7 @@
-"""The base classes that filter committed commands through the session table and apply the rest.
+"""The base classes that skip duplicate commands and apply the others to the state machine.
+
+A caller numbers its commands within a *session*, and the *session table* remembers which numbers and
+idempotency keys were used, so that a retried command runs only once.
 
 `Executor` decides which commands run. That decision is the same on every replica, and on the leader
 of a `Machine` when it runs commands ahead of their commit. `ReplicaExecutor` adds what a
@@ -35,10 +38,11 @@ from mosaik.state_machine.protocol.state_machine import ApplyContext
 
 
 class Executor(ABC):
-    """Passes entries through a session table, and the admitted commands to `_apply_commands`.
+    """Applies command entries, but skips those that the session table finds to be retries or refuses.
 
-    Each method applies entries until the ``perf_counter`` time ``until``, but at least one, and returns
-    one result for each entry that it has applied.
+    A subclass runs the remaining commands in `_apply_commands`. Each method applies entries until the
+    ``perf_counter`` time ``until``, but at least one, and returns one result for each entry that it has
+    applied.
     """
 
     def __init__(self, group: bytes, sessions: SessionTable) -> None:
@@ -53,7 +57,11 @@ class Executor(ABC):
         self._key = b""
 
     def apply(self, chunk: Commands, version: int, until: float) -> list[Any]:
-        """Apply a chunk. Raise `ApplyError` if the machine raises or a command cannot be decoded."""
+        """Apply consecutive command entries under the machine ``version``, and return their results.
+
+        Stop early at the ``perf_counter`` time ``until``. Raise `ApplyError` if the machine raises or a
+        command cannot be decoded.
+        """
         self._version = version
         results: list[Any] = []
         while True:
@@ -88,7 +96,10 @@ class Executor(ABC):
         return self._apply_commands(entries, commands, until)
 
     def _apply_runs(self, entries: Commands, stamp: bytes, until: float) -> list[Any]:
-        """Apply consecutive commands that each have the next sequence number of their session."""
+        """Apply consecutive commands that are known to be new, and record their results for later retries.
+
+        Each of them has the next sequence number of its caller's session.
+        """
         encoded: dict[int, bytes] = {}
         commands = commands_in_runs(entries.payloads, stamp)
         results = self._apply_commands(entries, commands, until, encoded)
@@ -104,7 +115,10 @@ class Executor(ABC):
         return results
 
     def _apply_single(self, entry: Commands, until: float) -> list[Any]:
-        """Apply one entry with a session header, unless the session table already decides its outcome."""
+        """Apply one command that may be a retry, and return a list with its result.
+
+        The command does not run if the session table already has its outcome, such as an earlier result.
+        """
         header, command = _unwrap_first(entry)
         outcome = self._sessions.admit(header, entry.first, entry.times_ms[0])
         if outcome is not None:
@@ -128,7 +142,7 @@ class Executor(ABC):
         until: float,
         encoded: dict[int, bytes] | None = None,
     ) -> list[Any]:
-        """Run commands that the session table has admitted, and return their results.
+        """Run encoded commands, which have passed the check for duplicates, and return their results.
 
         If a result is a `VersionNotInForce`, it must be the only result. ``encoded`` receives the
         encoding of each result that is not a plain number, string or None, by the result's
@@ -154,10 +168,10 @@ class ReplicaExecutor(Executor):
 
     @abstractmethod
     def apply_other(self, entry: Entry[Any], old_version: int, new_version: int) -> None:
-        """Apply any entry that is no command, given the versions in force before and after it."""
+        """Apply an entry that is not a command, given the machine versions in force before and after it."""
 
     def is_prepared(self, version: int) -> bool:
-        """Return True if the state can serve calls of this version without waiting for a migration."""
+        """Return True if the state can serve calls of this machine version without a further migration."""
         return True
 
     def discard_partial(self) -> None:

@@ -22,7 +22,8 @@ _LONGEST_PAUSE_MS: Final = 3_600_000
 class IdleExpiry:
     """Makes an idle group's leader append an empty entry, so that expired idempotency keys are freed.
 
-    Its timer runs only while the keys take enough space to matter. ``submit`` proposes a payload.
+    Keys expire only when an entry is applied, so that all members agree on them. The timer runs only while
+    the keys take enough space to matter. ``submit`` proposes a payload.
     """
 
     def __init__(

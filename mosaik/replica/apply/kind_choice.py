@@ -9,7 +9,10 @@ from mosaik.replica.apply.replay.kind import ReplayKind
 
 @runtime_checkable
 class _HasKind(Protocol):
-    """A machine that brings its own kind, as `Machine` does. So the replica need not import it."""
+    """A machine that supplies its own `MachineKind`, as `Machine` does.
+
+    With this protocol, the package ``replica`` need not import `Machine`.
+    """
 
     def _mosaik_kind(self) -> MachineKind: ...
 

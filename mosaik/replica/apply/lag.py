@@ -69,10 +69,11 @@ class ApplyLag:
         return False if self._has_caught_up else None
 
     def should_hand_over(self) -> bool:
-        """Return True if this leader's state has been behind its log for a heartbeat interval.
+        """Return True if this leader should transfer its leadership, because its state lags behind its log.
 
-        The leader should then transfer its leadership. A restore that is over sooner needs no
-        transfer, and a lag that leading itself has caused would only move to the next leader.
+        The state must have been behind for a heartbeat interval, so that a short restore causes no transfer.
+        A lag that is caused by the leader's own work does not count, because it would only move to the next
+        leader.
         """
         due = self._leads_behind_since + self._port.settings.heartbeat_interval
         return (
@@ -84,14 +85,17 @@ class ApplyLag:
         return is_relapse and self._kept_up_as_follower and not self._applier.is_rebuilding
 
     def explain(self, timeout: float) -> str:
-        """Return the lag as a cause of a call's timeout, or "" if it is too small to be one."""
+        """Return a text that blames a call's timeout on this member's lag, or "" if the lag is too small."""
         seconds = self.seconds()
         if seconds <= min(timeout / 2, LAG_SECONDS):
             return ""
         return f"this member's state is {seconds:.1f} s behind its log; use another member"
 
     def poll(self) -> None:
-        """Note how far the log could be applied now, and schedule another poll while the state is behind."""
+        """Record which index is ready to be applied now, so that `seconds` can tell how long it has waited.
+
+        While the state is behind the log, also schedule another poll.
+        """
         port, view, applied = self._port, self._port.view, self._applier.applied
         if view is None or port.fenced.value:  # Nothing is applied, and the status says why.
             self.reset()

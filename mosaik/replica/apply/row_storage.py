@@ -8,16 +8,20 @@ from mosaik.storage.page_file import PageFile
 
 
 class RowStorage(NamedTuple):
-    """The settings ``rows`` and ``row_memory`` of ``[storage]``."""
+    """Whether a `Machine`'s rows are kept in memory or in a file, and how many bytes of a file are cached.
+
+    These are the settings ``rows`` and ``row_memory`` in the ``[storage]`` section of the configuration.
+    """
 
     kind: Literal["memory", "file"] = "memory"
     memory: int = DEFAULT_ROW_MEMORY
 
 
 class Paging(Protocol):
-    """Keeps a machine's rows in a page file, and takes checkpoints of that file.
+    """The interface for keeping a machine's rows in a file of pages, and for checkpoints of that file.
 
-    The pages of a checkpoint are not overwritten while the objects in its ``pins`` list exist.
+    A checkpoint is like a snapshot, but refers to the pages instead of copying the rows. Those pages are not
+    overwritten while the objects in the checkpoint's ``pins`` list exist.
     """
 
     def use(self, file: PageFile | None, memory: int) -> None:
@@ -35,7 +39,10 @@ class Paging(Protocol):
         ...
 
     def resume(self, chunks: Iterator[bytes], pins: list[object]) -> None:
-        """Replace the state with a checkpoint of the file in use. It blocks."""
+        """Replace the machine's state with the one that `checkpoint` captured as ``chunks``.
+
+        The checkpoint must refer to the page file that is in use. This call blocks.
+        """
         ...
 
     def memory_bytes(self) -> int:

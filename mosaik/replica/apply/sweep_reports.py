@@ -1,4 +1,4 @@
-"""The progress of the work that a `Machine` does on all rows of an attribute."""
+"""The progress of *sweeps*: background work on all rows of a `Machine`'s attribute, like an index build."""
 
 from typing import Final
 
@@ -13,7 +13,9 @@ _SUBJECTS: Final = {
 
 
 class SweepReport(msgspec.Struct, frozen=True, kw_only=True):
-    """Work on all rows of an attribute, which the leader does in slices between commands.
+    """The progress of background work on all rows of an attribute, such as building an index.
+
+    The leader does this work in short slices between commands.
 
     Attributes:
         kind: ``"index"``, ``"backfill"``, ``"deletion"`` of retired values, or ``"check"`` of the rows
@@ -33,10 +35,10 @@ class SweepReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def describe_sweep(sweep: SweepReport) -> str:
-    """Return a text such as "the backfill anonymize"."""
+    """Return the name of a piece of background work for messages, such as "the build of the index by_day"."""
     return _SUBJECTS.get(sweep.kind, "the work on {}").format(sweep.name)
 
 
 def describe_stop(sweep: SweepReport) -> str:
-    """Say that a sweep is stopped, and why."""
+    """Return a message which says that this background work has stopped, and why."""
     return f"{describe_sweep(sweep)} is stopped: {sweep.fault}"

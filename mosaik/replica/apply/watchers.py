@@ -1,4 +1,6 @@
-"""The requests that wait on this member for events.
+"""Serves the requests that wait on this member for the state machine's events, such as a key's changes.
+
+Each event has a *revision*, which is its position in the machine's history of events.
 
 Theory of operation
 -------------------
@@ -51,7 +53,7 @@ _EVENT_OVERHEAD: Final = 256
 
 
 class Part:
-    """A page of new events up to ``revision``, shared by all watches that made the same request."""
+    """New events up to ``revision``, which are pushed to all waiting watches that made the same request."""
 
     def __init__(self, events: list[StoredEvent], revision: int, *, details: bool) -> None:
         if not details:
@@ -66,7 +68,10 @@ Push = Callable[[Part], bool]
 
 @dataclass(eq=False, slots=True)
 class _Waiter:
-    """A waiting request. Once it has left the index, it continues after the revision ``since``."""
+    """A request that waits for events.
+
+    ``since`` is None while it waits. It is then set to the revision after which the request reads on.
+    """
 
     request: EventRequest
     push: Push | None
@@ -80,7 +85,10 @@ _Index = dict[int | None, dict[str, dict[_Waiter, None]]]
 
 
 class _ScanBudget:
-    """A limit of about `MAX_SCANNED` scanned events per turn of the event loop."""
+    """Limits the scanning of events to about `MAX_SCANNED` per iteration of the event loop.
+
+    Many requests that wake at once would otherwise delay the heartbeats.
+    """
 
     def __init__(self) -> None:
         self._spent = 0
@@ -110,7 +118,7 @@ class _ScanBudget:
 
 
 class Watchers:
-    """The server of `EventRequest`s for one state machine.
+    """Answers requests for one state machine's events, and lets a request wait until a matching one occurs.
 
     ``barrier`` returns once this member has applied everything that was committed before the call.
     """
@@ -138,8 +146,8 @@ class Watchers:
     async def read(self, request: EventRequest, push: Push | None = None) -> EventPage:
         """Return a page of events for a request; see `Group.read_events`.
 
-        While the request waits, new events are offered to ``push``, if given. The page continues
-        after those.
+        While the request waits, new events are offered to the callback ``push``, if given. The returned page
+        has only events after those that ``push`` has accepted.
         """
         since, scope = request.since, _scope_of(request)
         history = await self._history(confirm=since is None)
@@ -180,14 +188,21 @@ class Watchers:
         return (await self._history_to_scan(since, confirm=True)).read(request, since, scope)
 
     async def _history_to_scan(self, since: int, *, confirm: bool = False) -> EventHistory:
-        """Return the event history once it is readable and this turn may scan the events after ``since``."""
+        """Return the machine's event history, once the caller may scan the events after revision ``since``.
+
+        The caller may have to wait, because only a limited number of events is scanned in each iteration of
+        the event loop. For ``confirm``, see `_history`.
+        """
         history = await self._history(confirm=confirm)
         if history.revision > since:
             await self._budget.spend(history.count_after(since))
         return await self._history()
 
     async def _history(self, *, confirm: bool = False) -> EventHistory:
-        """Return the history when it may be read, after a read barrier if ``confirm`` is set."""
+        """Return the machine's event history, after waiting for any restore of the state to end.
+
+        If ``confirm`` is set, first wait until this member has applied everything that is committed.
+        """
         while self._make_error is None and (confirm or self._is_suspended):
             await self._barrier()
             confirm = False
@@ -202,9 +217,10 @@ class Watchers:
         return history
 
     async def _wait(self, history: EventHistory, waiter: _Waiter) -> tuple[int, bool]:
-        """Wait for a matching event that cannot be pushed to the request, or for the request's timeout.
+        """Wait until the request times out, or until it has a matching event that its ``push`` does not take.
 
-        Return the revision after which to continue, and whether a read barrier was passed.
+        Return the revision after which to continue reading, and whether the request has timed out. After a
+        timeout, this member has also confirmed that it has applied everything that is committed.
         """
         self._add(history, waiter)
         timer = asyncio.get_running_loop().call_later(waiter.request.wait, waiter.woken.set)
@@ -229,7 +245,7 @@ class Watchers:
         self.waiting += 1
 
     def _wake(self, waiter: _Waiter, since: int) -> None:
-        """Remove a waiter from the index, unless it has left already."""
+        """Wake a waiting request, so that it reads on after revision ``since``. Ignore a second call."""
         if waiter.since is not None:
             return
         waiter.since = since

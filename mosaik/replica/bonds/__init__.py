@@ -1,7 +1,9 @@
 """Bonds: the authenticated connections between the members of a group.
 
-A bond is a stream of a connection, on which both ends have proved that they know the group key and, if the
-group requires tickets, hold valid ones. Each pair of members has one bond per group.
+A bond is a stream of a connection, on which both ends have proved that they know the group key. If the group
+requires *tickets*, which are proofs of a node's right to join, both ends hold valid ones. Each pair of
+members has one bond per group. A node's *entry* is its signed discovery record, with its addresses, groups
+and tickets, and the *catalog* holds the entries of all known nodes.
 
 * `mesh` decides which peers to dial and keeps one bond per peer. Start reading there.
 * `peering` holds what the groups of a node share, and `connection` is the shared connection to a peer.

@@ -1,4 +1,4 @@
-"""Routing of incoming links and streams to the group that their first frame names."""
+"""Routes each incoming connection (link) or stream to the group that its first frame names."""
 
 import asyncio
 from collections.abc import Callable
@@ -25,9 +25,10 @@ _MAX_HALF_OPEN_STREAMS: Final = 2 * MAX_HANDSHAKES
 
 
 class Acceptor:
-    """The handler of incoming group links. A node has one, shared by all its groups.
+    """Reads the first frame of each incoming connection, and passes the connection to the group it names.
 
-    ``on_refused`` is called when a link is refused without reaching a group.
+    A node has one acceptor for all its groups. ``on_refused`` is called when a connection is refused without
+    reaching a group.
     """
 
     def __init__(

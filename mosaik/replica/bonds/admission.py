@@ -1,4 +1,7 @@
-"""Admission control: which peers may bond, according to the tickets in their entries.
+"""Admission control: which peers may connect to a group, judged by their credentials (*tickets*).
+
+A peer's tickets are in its *entry*, which is its signed discovery record. The group's *validators* check
+them, and the result is a *verdict*.
 
 Theory of operation
 -------------------
@@ -30,9 +33,9 @@ NO_TICKET: Final = "no valid ticket for this group"
 
 
 class _Verdict(NamedTuple):
-    """Whether one version of a peer's signed entry has valid tickets.
+    """The cached result of checking the tickets in one version of a peer's discovery record (``entry``).
 
-    It holds until the Unix time ``until``.
+    It is valid until the Unix time ``until``.
     """
 
     entry: SignedPeerEntry
@@ -41,7 +44,10 @@ class _Verdict(NamedTuple):
 
 
 class Admission:
-    """Checks peers' tickets for one group, and caches the results until they expire or the keys change."""
+    """Checks whether peers hold the tickets that one group requires of its members.
+
+    A result is cached until a ticket expires, or the peer's tickets or the validators' keys change.
+    """
 
     def __init__(self, config: GroupConfig, on_keys_changed: Callable[[], None]) -> None:
         self._config = config
@@ -51,7 +57,7 @@ class Admission:
         self._unwatch = watch_validators(config.auth, self._on_keys_rotated)
 
     def allows(self, entry: SignedPeerEntry) -> bool:
-        """Return True if the peer may bond now. Verify its tickets unless a verdict is cached."""
+        """Return True if the peer has valid tickets for this group. A cached result is used if possible."""
         allowed = self.cached_verdict(entry)
         if allowed is None:
             verdict = self._verdicts[entry.entry.peer] = self._evaluate(entry, time.time())
@@ -59,7 +65,7 @@ class Admission:
         return allowed
 
     def cached_verdict(self, entry: SignedPeerEntry) -> bool | None:
-        """Return the cached verdict on this entry, or None if there is no valid one. This is cheap."""
+        """Return whether the peer's tickets were found valid, or None if they need a check. This is cheap."""
         if not self._config.auth:
             return True
         existing = self._verdicts.get(entry.entry.peer)
@@ -79,7 +85,7 @@ class Admission:
 
     @property
     def next_expiry(self) -> float:
-        """Seconds until the next verdict expires, or infinity."""
+        """Seconds until the next cached result of a ticket check expires, or infinity."""
         ends = min((each.until for each in self._verdicts.values()), default=float("inf"))
         return max(0.0, ends - time.time())
 
@@ -98,5 +104,5 @@ class Admission:
         self._on_keys_changed()
 
     def end(self) -> None:
-        """Stop watching the validators' keys."""
+        """Stop watching for changes of the keys with which tickets are verified."""
         self._unwatch()

@@ -1,4 +1,7 @@
-"""Detection of peers that run the same machine under the same key with other settings.
+"""Detects misconfigured peers, which run the same machine under the same key with other settings.
+
+A group id is a hash of the key and of named *components*: the consensus parameters, the machine and the
+ticket validators. A peer's *catalog entry* is its discovery record, which lists the ids of its groups.
 
 Theory of operation
 -------------------
@@ -86,7 +89,8 @@ class Comparisons:
     async def initiate(self, link: Link, other: Digest) -> None:
         """Exchange group settings with a dialled peer whose tickets this node accepts, and close the link.
 
-        It raises as `Handshake.initiate` does.
+        ``other`` is the id of the peer's group. Raise `HandshakeFailed`, `LinkClosed` or `TimeoutError` if
+        the exchange fails.
         """
         handshake = self.handshake(other)
         link.limit_frames(MAX_HANDSHAKE)
@@ -105,9 +109,8 @@ class Comparisons:
     async def answer(self, link: Link, other: Digest, *, admitted: bool) -> None:
         """Exchange group settings with a peer that has dialled this node and proved the key.
 
-        Then close the link.
-
-        ``admitted`` is True if this node accepts the initiator's tickets.
+        Then close the link. ``other`` is the id of the peer's group. ``admitted`` is True if this node
+        accepts the peer's tickets; only then does it reveal its own settings.
         """
         proof = self.handshake(other).proof(link, by_initiator=False)
         ours = Comparison(proof, dict(self._config.components) if admitted else None)

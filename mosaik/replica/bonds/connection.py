@@ -1,4 +1,7 @@
-"""The connection to one peer that all groups share.
+"""The connection to one peer that all groups of a node share. Each group has a stream on it, its *bond*.
+
+A node's *entry* is its signed discovery record. A group is *quiescent* if it is idle and has stopped its
+heartbeats.
 
 Theory of operation
 -------------------
@@ -50,22 +53,22 @@ _PONG: Final = control_codec.encode(Pong())
 
 
 class MonitoredBond(Protocol):
-    """The callbacks of a bond. The connection lies below its bonds, and knows nothing else of them."""
+    """The callbacks by which a shared connection tells one group that the peer is silent or slow."""
 
     def on_timeout(self) -> None: ...
 
     def on_partial_message(self) -> None:
-        """Handle progress on a large message that delays this bond's other messages."""
+        """Handle the arrival of a part of a large message, which delays this group's other messages."""
         ...
 
 
 class ConnectionHost(NamedTuple):
-    """What a connection needs from its node.
+    """The callbacks by which a shared connection reports to its node.
 
     Attributes:
         accept: Takes over a stream that the peer has opened.
-        learn: Takes an encoded entry of a third node.
-        on_entry: Called with the peer's entry when it has changed.
+        learn: Takes the encoded discovery record of a third node.
+        on_entry: Called with the peer's discovery record when it has changed.
     """
 
     accept: Callable[[Link], None]
@@ -75,7 +78,7 @@ class ConnectionHost(NamedTuple):
 
 
 class _Timing(NamedTuple):
-    """The heartbeat settings of a bond, in seconds."""
+    """One group's heartbeat settings for a connection, in seconds."""
 
     interval: float
     jitter: float
@@ -88,10 +91,10 @@ class _Timing(NamedTuple):
 
 
 class SharedConnection:
-    """A link that carries the bonds of many groups with one peer, after a first handshake on it.
+    """A connection to one peer that carries one stream for each group that both nodes are in.
 
-    ``entry`` is the newest signed entry that the peer has sent. ``turns`` queues the groups that
-    want to dial on this connection; see `BondPacer`. The semaphore ``handshakes`` limits the
+    ``entry`` is the newest signed discovery record that the peer has sent. ``turns`` queues the groups that
+    want to open a stream on this connection; see `BondPacer`. The semaphore ``handshakes`` limits the
     outgoing handshakes.
     """
 
@@ -119,17 +122,17 @@ class SharedConnection:
 
     @property
     def is_usable(self) -> bool:
-        """True if new bonds may use the connection: it is open, and no bond is due to time out."""
+        """True if more groups may use the connection: it is open, and the peer was heard recently."""
         silence = self._loop.time() - self.streams.last_heard
         return not self.streams.link.closed and all(silence < t.timeout for t in self._timings)
 
     def announce(self, own: SignedPeerEntry) -> None:
-        """Send this node's entry, unless the peer has this version."""
+        """Send this node's discovery record to the peer, unless this version was sent before."""
         if self._is_new(own):
             self.streams.send_control(control_codec.encode(EntryUpdate(own.raw)))
 
     def introduce(self, other: SignedPeerEntry) -> None:
-        """Send the entry of a third node, unless this version was sent before."""
+        """Send a third node's discovery record to the peer, unless this version was sent before."""
         if self._is_new(other):
             self.streams.send_control(control_codec.encode(BondFormed(other.raw)))
 
@@ -164,7 +167,7 @@ class SharedConnection:
         self._host.accept(stream)
 
     def monitor(self, stream: Link, bond: MonitoredBond, config: ConsensusConfig) -> None:
-        """Start detecting silence for a bond, or apply its changed settings."""
+        """Start sending heartbeats and detecting timeouts for one group's stream, or update its settings."""
         timing = _Timing.of(config)
         self._forget(stream)
         self._bonds[stream] = bond, timing
@@ -173,7 +176,7 @@ class SharedConnection:
             self._schedule()
 
     def release(self, stream: Link) -> None:
-        """Stop monitoring a bond whose stream has closed. Close the connection if that was its last bond."""
+        """Stop monitoring a group's stream, which has closed. Close the connection if no group uses it."""
         self._forget(stream)
         if not self._bonds:
             self.streams.close(CloseReason.SUCCESS, "the last bond has ended")
@@ -192,7 +195,7 @@ class SharedConnection:
         self._watchers.setdefault(timeout, {})[stream] = on_silence
 
     def unwatch(self, stream: Link) -> None:
-        """Undo `watch`."""
+        """Cancel the callback for silence that `watch` has registered for this stream."""
         for timeout, watchers in list(self._watchers.items()):
             watchers.pop(stream, None)
             if not watchers:
@@ -227,7 +230,7 @@ class SharedConnection:
         self._schedule()
 
     def _report_partial_messages(self) -> None:
-        """Count progress on a large frame as a sign of liveness, for the bonds that it delays.
+        """Tell the groups whose messages wait behind a large, still arriving frame that the peer is alive.
 
         If either end timed out instead, the whole frame would be sent again, possibly forever.
         """
@@ -245,9 +248,10 @@ class SharedConnection:
                 self._bonds[stream][0].on_partial_message()
 
     def _detect_silence(self) -> None:
-        """End the bonds whose timeout has passed.
+        """End the stream of each group for which the peer has been silent longer than its timeout.
 
-        Silence is counted in ticks, so a pause of this process does not end the bonds.
+        Silence is counted in ticks of the heartbeat timer, so a pause of this process does not end the
+        streams.
         """
         is_silent = self.streams.last_heard < self._ticked_at
         self._ticked_at = self._loop.time()

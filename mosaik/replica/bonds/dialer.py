@@ -1,5 +1,8 @@
 """Limits on outgoing connections: per address, per shared connection, and for unverified peers.
 
+A *bond* is one group's authenticated stream on the connection that a node's groups share with a peer. A
+peer's *entry* is its discovery record, and the *catalog* holds all entries.
+
 Theory of operation
 -------------------
 **Dial limits.** All groups of a node share one connection per peer, so only one group dials an
@@ -66,10 +69,11 @@ _SETTLE_POLL: Final = 0.05
 
 
 class BondPacer:
-    """Makes one group wait for its turn to dial on a shared connection, so that not all groups start at once.
+    """Makes one group wait for its turn to connect to a peer, so that not all groups start at once.
 
-    ``view`` returns None while the replica's log is not open. The peers in ``unheard`` have sent
-    nothing on their newest bond, so their log may not be open yet.
+    A new connection may cause an election or a catch-up, and too many of those would delay each other.
+    ``view`` returns the group's Raft state, or None while its log is not open. The peers in ``unheard`` have
+    sent nothing since they connected, so their log may not be open yet.
     """
 
     def __init__(
@@ -88,10 +92,10 @@ class BondPacer:
 
     @contextlib.asynccontextmanager
     async def turn(self, queue: TurnQueue, peer: PeerId) -> AsyncGenerator[None]:
-        """Wait for this group's turn to dial ``peer``.
+        """Wait until this group is next among the node's groups to dial ``peer``, and then run the block.
 
-        If the block forms a bond, the group keeps the turn until the work that the new bond causes
-        is over.
+        If the block connects to the peer, the group keeps its place in ``queue`` until the resulting
+        bootstrap, election or catch-up is over.
         """
         started = self._waiting[peer] = asyncio.Event()
         if peer in self._exempt:
@@ -107,13 +111,16 @@ class BondPacer:
             self._end_when_settled(queue, started.set, peer)
 
     def exempt(self, peer: PeerId) -> None:
-        """Let the next dial of ``peer`` skip the queue, because the group needs it to connect all members."""
+        """Let this group's next dial of ``peer`` skip the queue of groups that wait to dial it.
+
+        The group needs that connection so that all its members are connected to each other.
+        """
         self._exempt.add(peer)
         if peer in self._waiting:
             self._waiting[peer].set()
 
     def on_bonded(self, peer: PeerId) -> None:
-        """Record a new bond, which either side may have dialled."""
+        """Record that the group is now connected to ``peer``, whichever side has dialled."""
         self._exempt.discard(peer)
         self.unheard.add(peer)
         if peer in self._waiting:
@@ -127,7 +134,7 @@ class BondPacer:
             queue.remove(wake)
 
     def _is_settling(self, peer: PeerId) -> bool:
-        """Return True while a new bond with ``peer`` will likely cause a bootstrap, election or catch-up."""
+        """Return True while a new connection to ``peer`` may cause a bootstrap, election or catch-up."""
         bonded, view = self._bonded(), self._view()
         if peer not in bonded:
             return False
@@ -158,11 +165,11 @@ class _RetryState(NamedTuple):
 
 
 class PeerSearch:
-    """The scheduler of dials to unverified peers.
+    """Dials, a few at a time, the peers that claim to be in a group but have not proved its key.
 
     ``candidates`` is called before each attempt. ``admits`` checks a peer's tickets, which may be slow.
-    ``attempt`` dials one address, and returns True if there is a bond afterwards. ``addresses_of`` returns
-    the addresses that successive attempts take in turn.
+    ``attempt`` dials one address, and returns True if the peer is connected afterwards. ``addresses_of``
+    returns the addresses that successive attempts take in turn.
     """
 
     def __init__(
@@ -184,14 +191,17 @@ class PeerSearch:
         self._loop = asyncio.get_running_loop()
 
     def wake(self) -> None:
-        """Re-examine the candidates, because they may have changed."""
+        """Look again for peers to dial, because the list of candidates may have changed."""
         self._awake.set()
 
     async def run(self) -> None:
         await run_scans(self._start_next, self._awake, self._tasks.values())
 
     def _start_next(self) -> float | None:
-        """Start an attempt if one is due. Return the seconds until the next, or None if there is none."""
+        """Start to dial one peer, if one is due. Return the seconds until the next call.
+
+        Return None if no peer is waiting, or if the most dials allowed are already in progress.
+        """
         if len(self._tasks) >= MAX_ATTEMPTS:
             return None
         now = self._loop.time()

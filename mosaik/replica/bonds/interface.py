@@ -1,4 +1,4 @@
-"""The part of a group's bonds that applications use."""
+"""The public interface of *bonds*, which are the authenticated connections between a group's members."""
 
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -61,7 +61,7 @@ class Bond(ABC):
 
     @abstractmethod
     def peer(self) -> SignedPeerEntry:
-        """Return the peer's newest signed entry, with its addresses, tags and tickets."""
+        """Return the peer's newest signed discovery record, with its addresses, tags and tickets."""
 
     @property
     @abstractmethod
@@ -79,7 +79,7 @@ class Bond(ABC):
 
     @abstractmethod
     def close(self, reason: str = "closed by the application") -> Pending[BondTermination]:
-        """End the bond. The two members normally bond again shortly afterwards.
+        """Close this connection. The two members normally connect again shortly afterwards.
 
         Args:
             reason: A description that is sent to the peer.
@@ -90,7 +90,10 @@ class Bond(ABC):
 
 
 class Bonds(ABC):
-    """A live view of this node's bonds in one group. It supports ``len()`` and iteration."""
+    """A live view of this node's connections to the other members of one group.
+
+    It supports ``len()`` and iteration.
+    """
 
     __slots__ = ("refused",)
 
@@ -108,15 +111,15 @@ class Bonds(ABC):
     @property
     @abstractmethod
     def is_empty(self) -> bool:
-        """True if this node has no bond in the group."""
+        """True if this node is connected to no other member of the group."""
 
     @abstractmethod
     def contains_peer(self, peer: bytes) -> bool:
-        """Return True if this node has a bond with ``peer``."""
+        """Return True if this node is connected to the member whose peer id is ``peer``."""
 
     @abstractmethod
     def get(self, peer: bytes) -> Bond | None:
-        """Return the bond with ``peer``, or None."""
+        """Return the connection to the member whose peer id is ``peer``, or None."""
 
     @abstractmethod
     def __iter__(self) -> Iterator[Bond]:

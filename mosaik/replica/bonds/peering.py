@@ -1,4 +1,7 @@
-"""What the groups of one node share: the connections to peers, and the node's view of the catalog.
+"""What the groups of one node share: the connections to peers, and the peers' discovery records.
+
+A node's discovery record is called its *entry*, and the *catalog* holds the entries of all known nodes.
+Groups with the same machine and key form a *family*.
 
 Theory of operation
 -------------------
@@ -56,12 +59,12 @@ class PeeredGroup(Protocol):
     """What `Peering` needs from a group's `Mesh`. It is a protocol because `Mesh` depends on `Peering`."""
 
     def reconcile(self) -> None:
-        """Examine the catalog again, because a change concerns this group."""
+        """Look at the peers' discovery records again, because one that concerns this group has changed."""
         ...
 
 
 class Peering:
-    """The connections, limits and catalog subscriptions of one node, shared by its groups.
+    """The connections, dial limits and subscription to discovery that all groups of one node share.
 
     ``accept`` takes over a stream that a peer has opened.
     """
@@ -94,7 +97,10 @@ class Peering:
         return self._connections.get(link.multiplexer) if isinstance(link, Substream) else None
 
     def share(self, link: Link, entry: SignedPeerEntry) -> SharedConnection:
-        """Turn a link into a shared connection, after the handshake in which the peer sent ``entry``."""
+        """Let all groups use a new connection on which one group's handshake has succeeded.
+
+        ``entry`` is the discovery record that the peer sent in that handshake.
+        """
         connection = SharedConnection(link, entry, self._host)
         self._connections[connection.streams] = connection
         other = self.connection_to(link.remote)
@@ -131,7 +137,7 @@ class Peering:
             )
 
     def add(self, config: GroupConfig, group: PeeredGroup) -> None:
-        """List a group in this node's entry, and notify it of changes in the catalog."""
+        """Announce that this node runs a group, and from now on tell the group when its peers change."""
         if self._unwatch is None:
             self._unwatch = self._node.watch(self._on_catalog_changed)
             self._seen = {signed.entry.peer: signed for signed in self._node.peers()}
@@ -163,7 +169,10 @@ class Peering:
             self._pause = asyncio.get_running_loop().call_later(pause, self._publish)
 
     def _learn(self, raw: bytes) -> None:
-        """Add an entry from a bonded peer to the catalog if it is new. Raise `CodecError` if invalid."""
+        """Pass an encoded discovery record, which a peer has relayed, to discovery if the record is new.
+
+        Raise `CodecError` if it is invalid.
+        """
         peeked = SignedPeerEntry.peek(raw)
         known = self._node.entry_of(peeked.peer)
         if known is None or peeked.is_newer_than(known.entry):
@@ -197,7 +206,7 @@ class Peering:
 
 
 def _concerned(old: PeerEntry | None, new: PeerEntry) -> Iterable[Digest]:
-    """Return the groups that must look at a peer again, because its entry changed from ``old`` to ``new``."""
+    """Return the ids of the groups that are affected by a change of a peer's discovery record."""
     if old is None:
         return new.groups
     if (old.addresses, old.version.start_ms) != (new.addresses, new.version.start_ms):

@@ -1,4 +1,7 @@
-"""When a group may step its core: an idle group stops its timers, and elections take turns.
+"""Pauses a group's Raft timers while it is idle (*quiescent*), or waits for its turn to hold an election.
+
+Both save work on a node that runs many groups. The *core* is the group's Raft algorithm, and a *bond* is its
+connection to another member.
 
 Theory of operation
 -------------------
@@ -53,7 +56,7 @@ _IDLE_HEARTBEATS: Final = 2.0
 
 
 class Quiescence:
-    """Decides when the timers of one replica stop, because its group is idle or must wait to campaign.
+    """Decides when a member's Raft timers stop, because its group is idle or must wait to campaign.
 
     Args:
         bonds: The group's bonds.
@@ -97,11 +100,11 @@ class Quiescence:
         self._offer: tuple[Bond, Quiesce] | None = None
 
     def check(self, core: Consensus | None, config: ConsensusConfig, now: float) -> float | None:
-        """Become quiescent if possible, and answer a leader's `Quiesce`.
+        """Stop the group's heartbeats and timers if it is idle, and answer a leader's offer to do so.
 
-        If the replica has just become quiescent, return the loop time of the core's next step.
-        Otherwise return None. Pass None as ``core`` if no core is attached, or if inputs are
-        waiting for the core.
+        If the timers have just stopped, return the loop time at which the consensus core must run next.
+        Otherwise return None. Pass None as ``core`` if the log is not open, or if inputs are waiting for the
+        core.
         """
         if self.is_queued:
             self._request_step()  # A request or a message has caused this turn.
@@ -127,10 +130,10 @@ class Quiescence:
         return until
 
     def on_peer_lost(self, peer: PeerId, config: ConsensusConfig) -> None:
-        """Step the core, because the bond with ``peer`` has ended or is silent.
+        """Wake the consensus core, because the connection to ``peer`` has ended or is silent.
 
-        A quiescent replica that still has a quorum first waits for its turn, so that the failure of
-        one node does not wake all groups at once.
+        An idle group that still has a quorum first waits in a queue of the node's groups, so that the failure
+        of one node does not wake all groups at once.
         """
         if not self.is_quiescent or self._lost not in (None, peer) or not self._has_quorum(peer):
             self._request_step()
@@ -143,7 +146,11 @@ class Quiescence:
         return sum(map(self._bonds.contains_peer, remaining)) >= self._needed
 
     def _is_failover_over(self, core: Consensus | None) -> bool:
-        """Leave the node's failover queue and return True, if a leader other than the lost peer is online."""
+        """Return True once the group has recovered from the loss of a peer, or has lost none.
+
+        It has recovered when a leader other than that peer is online. The group then gives up its place in
+        the queue that limits how many of the node's groups recover at once.
+        """
         view = core.view if core is not None else None
         if view and view.online and view.leader and view.leader.peer != self._lost:
             self._end_failover()
@@ -187,7 +194,7 @@ class Quiescence:
             bond.watch_silence(config.election_timeout, on_silence)
 
     def is_late_reply(self, envelope: Envelope, view: View | None) -> bool:
-        """In a quiescent group, return True for a reply to this leader's last heartbeats.
+        """Return True for a reply to the last heartbeats that this leader sent before the group went idle.
 
         The caller drops such a reply. If a leader waited for these replies instead, an overloaded
         node, whose round trips exceed the heartbeat interval, could never shed the load of its
@@ -200,7 +207,7 @@ class Quiescence:
         return reply.success and reply.counted and position == _position(view)
 
     def on_message(self, bond: Bond, message: Quiesce | Wake) -> None:
-        """Handle a leader's offer to become quiescent, or a peer's notice that it is awake."""
+        """Handle a leader's offer to stop an idle group's heartbeats, or a peer's notice that it woke."""
         if isinstance(message, Quiesce):
             self._decline()
             self._offer, self.check_at = (bond, message), -inf
@@ -214,11 +221,14 @@ class Quiescence:
             self._request_step()
 
     def restart_timers(self) -> Resumed:
-        """Return the input that restarts the core's timers. A quiescent replica also wakes its peers."""
+        """Return the input that restarts the consensus core's stopped timers.
+
+        If they were stopped because the group was idle, also wake the peers.
+        """
         return self._resume() if self.is_quiescent else Resumed(())
 
     def _resume(self) -> Resumed:
-        """Wake the replica and its peers. Return the first input of the core's next step."""
+        """End the idle state: wake the peers, and return the input that restarts the Raft timers."""
         watched, self._watched = self._watched, []
         to_wake, self._to_wake = self._to_wake, []
         if self.is_queued:
@@ -229,17 +239,17 @@ class Quiescence:
         return Resumed(tuple((bond.remote, bond.unwatch_silence()) for bond in watched))
 
     def on_detached(self) -> None:
-        """Wake the peers, because this replica no longer leads or acknowledges."""
+        """Wake the idle peers, because this member's log is closing and it no longer leads or follows."""
         self._decline()
         self._end_failover()
         self._resume()
         self._leave_elections()
 
     def must_wait_to_campaign(self, view: View, peer: PeerId, config: ConsensusConfig) -> bool:
-        """Return True if the core's timers must stop until it is this replica's turn to campaign.
+        """Return True if this member's election timer must stop, because too many groups are electing.
 
-        The driver calls this after a step. It adds the replica to the node's queue of elections, or
-        removes it.
+        Only a few of a node's groups may campaign at once. The driver calls this after a step of the
+        consensus core. It adds the group to the node's queue of elections, or removes it.
         """
         elections = self._peering.elections
         if view.leader is not None or not _can_win(view, peer, self._bonds):
@@ -260,7 +270,7 @@ class Quiescence:
 
 
 def has_quorum(view: View, peer: PeerId, bonds: Bonds) -> bool:
-    """Return True if the node ``peer`` and its bonded peers include a majority of the voters."""
+    """Return True if this node (``peer``) and the peers connected to it are a majority of the voters."""
     voters = [voter.peer for voter in view.configuration.voters]
     return sum(map(bonds.contains_peer, voters)) + (peer in voters) > len(voters) // 2
 

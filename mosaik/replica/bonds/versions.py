@@ -1,4 +1,4 @@
-"""The versions of the bond protocol, and their negotiation.
+"""The versions of the protocol that members speak on their connections (*bonds*), and their negotiation.
 
 Each end of a handshake states the range of versions that it speaks, and both use the highest one in
 common. Handshake frames only ever gain fields at their end, which older nodes skip, so any two nodes

@@ -1,4 +1,4 @@
-"""The result of a `Machine`'s call on its way to the caller."""
+"""The result of a `Machine`'s command or query, in the encoded form in which it travels to the caller."""
 
 from typing import Any
 
@@ -17,14 +17,17 @@ class EncodedAnswer(msgspec.Struct, frozen=True, gc=False):
 
 
 class EncodedResult(msgspec.Struct, frozen=True, gc=False):
-    """A result or an `ErrorResult` as the leader encoded it. Only the process of its caller decodes it."""
+    """A command's result or error as the leader encoded it. Only the caller's process decodes it."""
 
     encoded: bytes
     index: int
     returned: ReturnedReader
 
     def decode(self, command: object) -> Any:
-        """Return the result, or the error of `result_unreadable` if this code cannot read it."""
+        """Return the decoded result of ``command``.
+
+        If this node's code cannot decode it, return an error that says whether the command was applied.
+        """
         try:
             return self.returned.read_result(self.encoded, command)
         except CodecError as error:

@@ -1,6 +1,7 @@
-"""The limit and the reasons of a command that is held; see `mosaik.replica.apply.versions.defaults`.
+"""Constants for commands that wait until the log has recorded the default value of a field they omit.
 
-They are apart from that module, because a client needs them and must not load the consensus core.
+`mosaik.replica.apply.versions.defaults` explains the wait. The constants are not in that module, because a
+client needs them and must not load the consensus core.
 """
 
 from typing import Final

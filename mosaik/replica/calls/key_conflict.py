@@ -1,4 +1,8 @@
-"""The message of `IdempotencyConflict`. The group has only hashes, so the caller examines the command."""
+"""Builds the error for an idempotency key that was reused for a different command.
+
+The group keeps only a hash of the first command. So the caller's process examines the second command for
+fields that may have caused the difference.
+"""
 
 from collections.abc import Iterator, Mapping
 from copy import deepcopy
@@ -20,7 +24,7 @@ _CONTAINERS: Final[tuple[type, ...]] = (list, tuple, set, frozenset, Mapping)
 
 
 def key_conflict(index: int) -> IdempotencyConflict:
-    """Return the error for a key that another command has used at a log index."""
+    """Return the error for an idempotency key that a different command has used at log index ``index``."""
     return IdempotencyConflict(
         f"{_CONDITION}, at index {index}. Usually a retry has built an argument anew, such as a "
         "random id or the current time. Create such values inside the command, or send the same "
@@ -29,7 +33,10 @@ def key_conflict(index: int) -> IdempotencyConflict:
 
 
 def name_generated_fields(result: object, command: object) -> None:
-    """If a command's result is a `key_conflict`, add the fields that may differ between attempts."""
+    """If ``result`` is the error for a reused idempotency key, add the likely culprits to its message.
+
+    Those are the command's fields with a default factory, which may give each retry another value.
+    """
     if type(result) is not IdempotencyConflict or not str(result).startswith(_CONDITION):
         return
     if names := sorted({*_generated_fields(command)})[:_MAX_NAMES]:
@@ -38,7 +45,10 @@ def name_generated_fields(result: object, command: object) -> None:
 
 
 def _generated_fields(command: object) -> Iterator[str]:
-    """Name the fields with a factory, but not of a container. Calling one could have side effects."""
+    """Yield the names of the fields in a command, at any depth, whose default comes from a factory.
+
+    Fields that hold a container are left out. No factory is called, because that could have side effects.
+    """
     values: list[Any] = [command]
     for value in islice(values, _MAX_VALUES):
         cls: type = value.__class__
@@ -52,5 +62,8 @@ def _generated_fields(command: object) -> Iterator[str]:
 
 
 def _is_generated(factory: object) -> bool:
-    """Return False without a factory, and for one with which mosaik copies a constant default."""
+    """Return True if a field has a default factory that may give a different value on each call.
+
+    The factories with which mosaik copies a constant default do not count.
+    """
     return factory is not NODEFAULT and getattr(factory, "func", None) not in (copy_value, deepcopy)

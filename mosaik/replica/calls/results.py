@@ -44,9 +44,10 @@ class AppliedRange(IndexRange, Generic[R]):
     """The result of ``execute_many``: a range of log indices and the state machine's results.
 
     A `Group`'s batch of up to 512 commands and 512 KiB occupies consecutive indices. A larger batch is
-    appended in slices, in order. Other entries, such as a membership change, may lie between two slices,
-    where a leader change has interrupted the batch, and between any two commands of a `Client`'s batch.
-    On a `Machine`, other callers' commands may also come between those of a batch that has run for 50 ms.
+    appended in slices, in order. Other entries, such as a membership change, may lie inside the range:
+    between two slices, at a point where a change of leader interrupted the batch, and between any two
+    commands of a `Client`'s batch. On a `Machine`, other callers' commands may also come between those of a
+    batch that has run for 50 ms.
 
     Attributes:
         results: The state machine's result for each command, in order.
@@ -134,7 +135,11 @@ def result_unreadable(index: int, reason: object, *, is_rejected: bool = False) 
 
 
 def result_unavailable(index: int, encoded: bytes, commands: Sequence[Any]) -> MosaikError:
-    """Return the error for a duplicate whose cached result is a stand-in, or cannot be decoded."""
+    """Return the error for a retried command that has already run, but whose result is not available.
+
+    ``encoded`` is what was kept of the result: a placeholder, or bytes that cannot be decoded. The error says
+    whether the command was applied or rejected, if that is still known.
+    """
     if encoded == NO_OUTCOME:
         return OutcomeUnknown(
             f"outcome unknown: the command ran at or before index {index}, but this member no "
@@ -156,7 +161,12 @@ def result_unavailable(index: int, encoded: bytes, commands: Sequence[Any]) -> M
 
 
 def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[Any]) -> None:
-    """Resolve the future of applied commands with their range, or with an error that is true of all."""
+    """Complete the future of a batch of commands that were applied at the indices ``first`` to ``last``.
+
+    If no result is an error, the future gets an `AppliedRange`. Otherwise it fails: with `OutcomeUnknown` if
+    an outcome is unknown, or else with `BatchRejected` if a command was rejected, or else with the first
+    error.
+    """
     if not any(issubclass(cls, _NOT_RESULTS) for cls in {*map(type, results)}):
         pending.set_result(AppliedRange(first, last, results))
         return
@@ -204,8 +214,7 @@ class Watch(Generic[T]):
                 self._waiters.append((predicate, pending))
 
     def until(self, predicate: Callable[[T], bool]) -> Pending[T]:
-        """Return a future for the first value that satisfies ``predicate``, starting with the current
-        one.
+        """Return a future for the first value, the current one included, that satisfies ``predicate``.
 
         The future fails with `GroupTerminated` if the group ends first.
         """

@@ -124,7 +124,11 @@ def _state_loss_policy(name: str, value: object) -> object:
 
 
 def _parameter(default: object, check: Callable[[str, Any], object]) -> Any:
-    """Declare a parameter. ``check`` takes its name and an argument, and returns the value."""
+    """Return the dataclass field for a consensus parameter with this default.
+
+    ``check`` takes the parameter's name and the caller's argument. It validates the argument, and returns the
+    value to store.
+    """
     return field(default=default, metadata={"check": check})
 
 
@@ -192,7 +196,7 @@ class ConsensusConfig:
     timeouts, limits or the lease in an existing group, keep the declared values and call `Group.reconfigure`.
 
     Pass parameters by keyword, and durations as seconds or as a ``timedelta``. The attributes hold
-    seconds.
+    seconds. A *bond* is the connection to another member, and a *volatile* group keeps its logs in memory.
 
     Attributes:
         heartbeat_interval: The interval between heartbeats of an idle leader, and of an idle bond.
@@ -350,7 +354,10 @@ class ConsensusConfig:
         return type(self)(**{f.name: getattr(self, f.name) for f in fields(self)} | changes)
 
     def with_settings(self, settings: GroupSettings | None) -> Self:
-        """Return a copy with the values that are in force in a group whose log contains ``settings``."""
+        """Return a copy in which the settings that a group's log records override this node's own.
+
+        If ``settings`` is None, the read lease and the limits of idempotency keys get their defaults.
+        """
         limits = (settings.key_limits if settings else None) or DEFAULT_KEY_LIMITS
         changes: dict[str, Any] = {
             "max_idempotency_keys": limits.count,
@@ -370,7 +377,9 @@ class ConsensusConfig:
         return self._replace(**changes)
 
     def with_changes(self, changes: Mapping[str, Any]) -> Self:
-        """Return a copy with other values. A default ``heartbeat_jitter`` follows the interval.
+        """Return a copy in which the parameters named in ``changes`` have those values.
+
+        If ``heartbeat_jitter`` has its default, it is computed again from the new ``heartbeat_interval``.
 
         Raises:
             ConfigError: A value is out of range, or two values contradict each other.
@@ -380,7 +389,7 @@ class ConsensusConfig:
         return self._replace(**{"heartbeat_jitter": jitter, "bootstrap_expect": None, **changes})
 
     def settings(self) -> GroupSettings:
-        """Return these parameters in the form in which the log of a reconfigured group stores them."""
+        """Return the parameters that all members share, in the form in which the log stores them."""
         timeouts = Timeouts(*(getattr(self, name) for name in Timeouts.__struct_fields__))
         return GroupSettings(
             self.max_voters,
@@ -460,35 +469,35 @@ class ConsensusConfigBuilder:
     _settings: tuple[tuple[str, object], ...] = ()
 
     def with_heartbeat_interval(self, value: Seconds) -> Self:
-        """Set the interval between heartbeats of an idle leader, and of an idle bond."""
+        """Set the seconds between heartbeats of an idle leader, and of an idle connection to a member."""
         return self._with(heartbeat_interval=value)
 
     def with_heartbeat_jitter(self, value: Seconds) -> Self:
-        """Set the largest random amount subtracted from a bond's heartbeat interval."""
+        """Set the largest random number of seconds subtracted from a connection's heartbeat interval."""
         return self._with(heartbeat_jitter=value)
 
     def with_max_missed_heartbeats(self, value: int) -> Self:
-        """Set the number of consecutive silent intervals that ends a bond."""
+        """Set after how many consecutive silent heartbeat intervals a connection to a member is closed."""
         return self._with(max_missed_heartbeats=value)
 
     def with_election_timeout(self, value: Seconds) -> Self:
-        """Set the minimum time without a leader before a voter campaigns."""
+        """Set the minimum seconds without a leader before a voter starts an election."""
         return self._with(election_timeout=value)
 
     def with_election_timeout_jitter(self, value: Seconds) -> Self:
-        """Set the largest random amount added to the election timeout."""
+        """Set the largest random number of seconds added to the election timeout."""
         return self._with(election_timeout_jitter=value)
 
     def with_bootstrap_delay(self, value: Seconds) -> Self:
-        """Set how long a node without a log looks for a cluster before it bootstraps one."""
+        """Set for how many seconds a node without a log looks for a cluster before it starts a new one."""
         return self._with(bootstrap_delay=value)
 
     def with_forward_timeout(self, value: Seconds) -> Self:
-        """Set how long a command waits for a leader, and for that leader's reply."""
+        """Set how many seconds a command waits for a leader, and for that leader's reply."""
         return self._with(forward_timeout=value)
 
     def with_query_timeout(self, value: Seconds) -> Self:
-        """Set how long a strong query may take."""
+        """Set how many seconds a strong (linearizable) query may take."""
         return self._with(query_timeout=value)
 
     def with_bootstrap_expect(self, value: int) -> Self:
@@ -504,30 +513,38 @@ class ConsensusConfigBuilder:
         return self._with(max_idempotency_keys=value)
 
     def with_idempotency_period(self, value: Seconds) -> Self:
-        """Set how long an idempotency key is remembered."""
+        """Set for how many seconds an idempotency key is remembered."""
         return self._with(idempotency_period=value)
 
     def with_read_lease(self, value: Seconds) -> Self:
-        """Set the read lease: how long after a strong query a member serves others without a message."""
+        """Set for how many seconds after a linearizable query a member serves more without asking its peers.
+
+        Those queries are linearizable only while the members' clocks run at nearly the same rate. The
+        default, 0, turns this off.
+        """
         return self._with(read_lease=value)
 
     def with_dead_voter_timeout(self, value: Seconds) -> Self:
-        """Set how long a member may be silent before the leader replaces or removes it."""
+        """Set for how many seconds a member may be silent before the leader replaces or removes it."""
         return self._with(dead_voter_timeout=value)
 
     def with_on_state_loss(self, value: Literal["block", "reset"]) -> Self:
-        """Set what a volatile group does when a majority of its voters has lost the log."""
+        """Set what a group with in-memory logs does when a majority of its voters has lost the log.
+
+        ``"block"`` refuses writes until the remaining nodes are restarted. ``"reset"`` starts a new, empty
+        cluster.
+        """
         return self._with(on_state_loss=value)
 
     def with_auto_upgrade(self, value: bool) -> Self:
-        """Set whether a newer machine version comes into force once every member runs it."""
+        """Set whether a newer version of the state machine is activated as soon as every member runs it."""
         return self._with(auto_upgrade=value)
 
     def with_allow_unserved_logs(self, value: bool) -> Self:
-        """Set whether this node may bootstrap the group although its store has the log of a related group.
+        """Set whether this node may start a new group although its store has the log of a related group.
 
-        That is a log with commands and the same key or machine, whose group this node has not
-        joined.
+        That is a log with commands and the same key or machine, whose group this node has not joined. By
+        default the node refuses, because the key or the machine has probably been changed by mistake.
         """
         return self._with(allow_unserved_logs=value)
 
@@ -536,7 +553,7 @@ class ConsensusConfigBuilder:
         return self._with(safe_mode=value)
 
     def with_task_grace_period(self, value: Seconds) -> Self:
-        """Set how long a stop or a transfer of leadership waits for running tasks."""
+        """Set how many seconds a stop or a transfer of leadership waits for running tasks."""
         return self._with(task_grace_period=value)
 
     def with_max_pending_bytes(self, value: int) -> Self:
@@ -559,15 +576,15 @@ class ConsensusConfigBuilder:
 def with_validators(
     components: Mapping[str, str], validators: Iterable[TicketValidator]
 ) -> dict[str, str]:
-    """Return the components of a group id, with these validators in place of any others."""
+    """Return the named inputs of a group id, with these ticket validators in place of any others."""
     kept = {name: value for name, value in components.items() if not name.startswith("ticket.")}
     return kept | {f"ticket.{n}": signature_of(each).hex() for n, each in enumerate(validators)}
 
 
 def shown_components(components: Mapping[str, str]) -> dict[str, str]:
-    """Return the components of a group id with the validators' signatures shortened, for display.
+    """Return the named inputs of a group id for display, with the ticket validators' signatures shortened.
 
-    A reader could compute a key from `GroupKey.from_validator` from a complete signature.
+    A complete signature must not be shown, because `GroupKey.from_validator` derives a group key from it.
     """
     return {
         name: value[:SHORT_LENGTH] if name.startswith("ticket.") else value
@@ -576,7 +593,10 @@ def shown_components(components: Mapping[str, str]) -> dict[str, str]:
 
 
 def derive_group_id(lineage: bytes, components: Mapping[str, str]) -> Digest:
-    """Return the id of the group with this key lineage and these components; see `GroupConfig`."""
+    """Compute a group's id from its key's ``lineage`` and its other named inputs; see `GroupConfig`.
+
+    The lineage identifies a key and stays the same when the key is rotated.
+    """
     names = [*_IN_GROUP_ID, "machine"]
     names += [f"ticket.{number}" for number in range(len(components) - len(names))]
     encoded = [text.encode() for name in names for text in (name, components[name])]
@@ -640,14 +660,17 @@ class GroupConfig:
 
     @property
     def is_unprotected(self) -> bool:
-        """True while the group accepts a key from `GroupKey.from_validator`, and requires no ticket."""
+        """True if anyone may be able to join: the group's key is not secret, and it requires no ticket.
+
+        A key from `GroupKey.from_validator` is not secret.
+        """
         return not self.auth and any(key.is_public for key in self.keys.accepted)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:
-        """Check that a peer holds an accepted ticket for every validator.
+        """Check that a peer may join the group: each ticket validator must accept one of its tickets.
 
         Args:
-            entry: The peer's entry, which carries its tickets.
+            entry: The peer's discovery record, which carries its tickets.
             now: The wall-clock time, in seconds since the Unix epoch.
 
         Returns:

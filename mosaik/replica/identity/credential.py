@@ -70,13 +70,16 @@ _parts_codec: Final[Codec[tuple[bytes, Digest, PeerId]]] = PlainCodec(tuple[byte
 
 
 def encode_claims(claims: Claims) -> bytes:
-    """Encode claims, or raise `CodecError`. If ``allow`` is empty, the last two fields are left out."""
+    """Encode what a credential states about its holder, or raise `CodecError`.
+
+    If ``allow`` is empty, the fields ``allow`` and ``allow_watch`` are left out.
+    """
     fields: Any = msgspec.structs.astuple(claims)
     return claims_codec.encode(fields if claims.allow else fields[:-2])
 
 
 def check_caller_name(name: object) -> str:
-    """Return a valid name for a credential, or raise `ConfigError`."""
+    """Return ``name`` if it is a valid name for a credential, and otherwise raise `ConfigError`."""
     try:
         return str(msgspec.convert(name, CallerName))
     except msgspec.ValidationError:
@@ -172,11 +175,17 @@ class Credential:
         return CREDENTIAL_MARK + base64.urlsafe_b64encode(parts).decode()
 
     def proof(self, transcript: bytes) -> bytes:
-        """Compute the proof that the client of one link holds this credential."""
+        """Return the HMAC with which a client proves to a member that it holds this credential.
+
+        ``transcript`` identifies the connection, so the proof is useless on any other.
+        """
         return hmac.digest(self._secret, transcript, "sha256")
 
     def is_from_member(self, transcript: bytes, signature: bytes) -> bool:
-        """Return True if the signature proves that the other end of one link holds the group key."""
+        """Return True if ``signature`` proves that the other end of a connection holds the group key.
+
+        ``transcript`` is the signed data, which identifies the connection.
+        """
         return verify(self._member_key, transcript, signature)
 
     def __repr__(self) -> str:

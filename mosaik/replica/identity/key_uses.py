@@ -14,17 +14,17 @@ class KeyUse(NamedTuple):
     accepted: tuple[GroupKey, ...]
 
     def must_precede(self, new: GroupKey) -> bool:
-        """Return True if this must drop its old key before a group can finish rotating to ``new``.
+        """Return True if this group or stream must drop its old key before another's rotation can finish.
 
-        Two groups must not wait for each other. So a group that is in the middle of the same
-        rotation delays only the groups from whose key its own key is derived.
+        ``new`` is the other group's new key. Two groups must not wait for each other. So a group that is in
+        the middle of the same rotation delays only the groups from whose key its own key is derived.
         """
         newest = self.accepted[0]
         return newest.generation < new.generation or new.lineage in newest.derived_from
 
 
 class KeyUses:
-    """The `KeyUse` of every group and stream on one node.
+    """The keys that each group and stream on one node accepts.
 
     They are indexed by key, so that one group's status need not visit all other groups.
     """
@@ -50,7 +50,7 @@ class KeyUses:
                 del self._uses[lineage]
 
     def before(self, new: GroupKey) -> Iterator[KeyUse]:
-        """Yield the groups and streams that still accept a key of an earlier generation than ``new``.
+        """Yield the groups and streams that still accept a key from before the rotation to ``new``.
 
         That includes all whose keys are derived from the same original key as ``new``.
         """
@@ -62,6 +62,7 @@ class KeyUses:
 def _lineages(key: GroupKey) -> tuple[Digest, ...]:
     """Return the lineage of ``key``, preceded by the lineages of the keys from which it is derived.
 
-    A rotation may begin at any of these keys.
+    A lineage is a hash that identifies a key and stays the same when the key is rotated. A rotation may begin
+    at any of these keys.
     """
     return (*key.derived_from, key.lineage)

@@ -40,7 +40,10 @@ ADVICE: Final = (
 
 
 async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedStore | None:
-    """Look for commands with the group's key and machine in the database's other stores."""
+    """Return an error if the database already has another node's log of this group, or else None.
+
+    Only a log with commands counts. The error keeps this node from starting a second cluster.
+    """
     if not opened.store.is_remote:
         return None
     logs = await opened.call(partial(opened.store.sibling_logs, config.family))
@@ -68,7 +71,10 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
 
 
 async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> UnexpectedStore | None:
-    """Look for any node's snapshots of the group."""
+    """Return an error if the snapshot store has any node's snapshots of this group, or else None.
+
+    The error keeps this node from starting a second cluster.
+    """
     url = archive.store.url
     names = await list_until_answered(config, url, "snapshots", archive.names_of_group)
     if not names:

@@ -49,9 +49,10 @@ _MAX_READ_AHEAD: Final = 4 * 1024 * 1024
 
 
 def slow_write_timeout(election_timeout: float) -> float:
-    """Return the seconds after which a write counts as slow.
+    """Return the seconds after which a write to the log counts as slow.
 
-    That is early enough for a handover of leadership to end before an election would have.
+    A leader with slow writes may transfer its leadership. The timeout is short enough for that transfer to
+    end before an election would have.
     """
     return min(max(election_timeout / 2, _MIN_SLOW_WRITE), WRITE_STALL_TIMEOUT)
 
@@ -135,7 +136,7 @@ class LogIO:
             self._timer.cancel()
 
     def write(self, write: Persist) -> None:
-        """Make a step's batch durable. If the disk is full, have the core retry after a pause."""
+        """Write a batch to the log durably. If the disk is full, have the consensus core retry later."""
         if self._detached:
             return
         # One timer serves all writes: setting and cancelling one for each would cost more.
@@ -176,7 +177,7 @@ class LogIO:
             self._set_blocked("disk_full", str(error))
 
     def retry(self) -> None:
-        """Have the core retry now a write that a full disk has refused, if there is such a write."""
+        """If a write has failed because the disk was full, have the consensus core retry it now."""
         if self._retry is not None and not self._detached:
             (sequence, timer), self._retry = self._retry, None
             timer.cancel()
@@ -238,7 +239,7 @@ class LogIO:
 
 
 class LogSource:
-    """The applier's `EntrySource`: the memory of one core, or else its open log.
+    """Supplies committed entries for applying: from the consensus core's memory, or else from the store.
 
     ``on_error`` is called when the store lacks a committed entry that was not pruned.
     """
@@ -265,10 +266,11 @@ class LogSource:
     def fetch(
         self, first: int, last: int, limit: int, done: Callable[[Sequence[Entry[Any]]], None]
     ) -> None:
-        """Read entries from the store. ``done`` gets none if they are pruned.
+        """Read entries from the store, and pass them to ``done``. It gets none if they are pruned.
 
-        The read has up to ``limit`` bytes, unless it must wait for a write. It then returns several times
-        as much as is being written, because the applier would otherwise fall further behind with each read.
+        The read returns up to ``limit`` bytes, unless it must wait for a write. In that case it returns
+        several times as much as is being written, because applying would otherwise fall further behind with
+        each read.
         """
 
         def on_entries(entries: Sequence[Entry[Any]]) -> None:

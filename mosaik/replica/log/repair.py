@@ -1,4 +1,4 @@
-"""Repair of a corrupt entry, before the replica starts on its log.
+"""Repairs a corrupt log entry before the member uses its log.
 
 An entry that the log's snapshot covers is pruned, and any other is fetched from a peer. Pruning also
 removes the intact entries up to the snapshot, so the snapshot is read first. If it is lost, those entries
@@ -59,8 +59,8 @@ class LogRepair:
     async def run(self, index: int) -> bool:
         """Try to repair or prune the corrupt entry at ``index``.
 
-        Return True if the log should be opened again as it is, and False if the entry must be given
-        up. If giving it up would need a snapshot that is unusable, raise that snapshot's error.
+        Return True if the log should be opened again as it is, and False if it must be opened without that
+        entry. If dropping the entry would need a snapshot that is unusable, raise that snapshot's error.
         """
         if not index:
             return False  # Index 0 is metadata.
@@ -102,8 +102,9 @@ class LogRepair:
     async def _prune(self, index: int, held: int) -> bool:
         """Prune the log up to its snapshot. Return True if that may have removed the corrupt entry.
 
-        The entries up to the index ``held`` are known to exist elsewhere than in the snapshot.
-        Raises `_UnreadableSnapshot` if pruning would need a snapshot that cannot be read.
+        The entries up to the index ``held`` are known to survive outside the snapshot, in the state machine
+        or on a peer. If the snapshot cannot be read, and pruning would lose later entries than those, raise
+        `_UnreadableSnapshot`.
         """
         with contextlib.suppress(StorageError):  # The next attempt to open the log reports it.
             opened = await self._open_store()

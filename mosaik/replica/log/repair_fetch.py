@@ -59,10 +59,10 @@ def has_intact_log(view: View) -> bool:
 
 
 class RepairFetcher:
-    """Both sides of the repair exchange: it fetches entries and serves the requests of peers.
+    """Fetches intact copies of corrupt log entries from the peers, and answers their requests for such.
 
     ``reader`` reads this node's log for a peer, and is None while the store is not open. ``pruned_index``
-    returns the last pruned entry that this node's state machine holds.
+    returns the index of the last entry that is pruned from this node's log and included in its state machine.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class RepairFetcher:
             self.reader(first, _MAX_RESPONSE_BYTES, on_entries)
 
     async def fetch(self, first: int) -> AsyncGenerator[Sequence[Entry[Any]]]:
-        """Yield each response that starts at index ``first``.
+        """Ask all peers for the log entries from index ``first`` on, and yield those of each response.
 
         The request is repeated indefinitely, because a peer may connect or open its store later.
         """
@@ -150,7 +150,7 @@ class RepairFetcher:
         return any(all(bond in holders for holders in ends) for bond in self._participants())
 
     async def wait_until_timeout(self, covered: LogId | None = None) -> None:
-        """Wait until it is time to give up the repair of the requested entry.
+        """Wait until it is time to give up fetching the corrupt entry from the peers.
 
         ``covered`` is the last entry of a lost snapshot that included the corrupt entry, if there
         is one.

@@ -1,11 +1,12 @@
-"""Lets an existing group keep running although it has a key from a validator, but no validator.
+"""Handles *unprotected* groups, which have a key that is not secret and require no ticket either.
 
-Such a group is *unprotected*, because others may be able to compute its key. mosaik 0.14 ran such
-groups. Adding a validator would change their id, so a replica that already has a durable log keeps
-running, and reports the problem ``key_without_validator``. No new log is created for such a group.
+Such a group has a key from `GroupKey.from_validator`, which others may be able to compute, but no ticket
+validator. mosaik 0.14 ran such groups. Adding a validator would change their id, so a replica that already
+has a durable log keeps running, and reports the problem ``key_without_validator``. No new log is created for
+such a group.
 
-The manifest tells whether there is a log, so that a refusal leaves the store unopened. Only a node that has a
-durable store but no data directory must look into the store.
+The manifest in the data directory tells whether there is a log, so that a refusal leaves the store unopened.
+Only a node that has a durable store but no data directory must look into the store.
 """
 
 from typing import Final
@@ -58,7 +59,7 @@ def refuse_unless_recorded(config: GroupConfig, node: HostNode, storage: Storage
 
 
 def require_existing_log(config: GroupConfig, store: Store) -> None:
-    """Raise `ConfigError` unless the open store has the log of this unprotected group, and then warn."""
+    """Raise `ConfigError` unless the store already has this unprotected group's log. If it has, warn."""
     if not store.shared.has_log(config.group_id):
         _refuse(config)
     _logger.warning("%s: %s %s", config, MESSAGE, REMEDY.format(group=config.group_id.short))

@@ -40,7 +40,7 @@ _SHARED: Final = (type, Enum, ModuleType, FunctionType, bool, type(None))
 
 
 class Footprint:
-    """Converts the number and the encoded size of commands into bytes of memory."""
+    """Estimates the memory that unfinished commands take, from their number and their encoded size."""
 
     def __init__(self) -> None:
         #: The encoded bytes of the backlog that the samples cover, and the bytes of memory for each.
@@ -57,7 +57,10 @@ class Footprint:
         return int(encoded * self._ratio) + _REQUEST_BYTES * requests
 
     def add(self, request: Request, count: int, size: int) -> None:
-        """Note a new request behind a backlog of ``count`` commands with ``size`` bytes."""
+        """Update the estimate for a new request, and measure its first command if a sample is due.
+
+        ``count`` and ``size`` are the number and the encoded bytes of the commands that were already waiting.
+        """
         backlog, commands = size + _COMMAND_BYTES * count, len(request.payloads)
         if backlog < self._sampled:
             self._sampled = backlog
@@ -77,7 +80,10 @@ class Footprint:
 
 
 def _deep_size(value: object, visits: int, depth: int, seen: set[int]) -> float:
-    """Estimate the bytes of an object and of its parts. Of many parts, evenly spaced ones stand for all."""
+    """Estimate the bytes of an object and of everything that it contains.
+
+    If it has many parts, only an evenly spaced sample is measured.
+    """
     if isinstance(value, _SHARED) or id(value) in seen:
         return 0
     seen.add(id(value))

@@ -1,4 +1,4 @@
-"""When queries run once one has been slow. This affects speed only.
+"""Shares the event loop fairly between slow queries and writes. This affects speed only.
 
 Theory of operation
 -------------------
@@ -55,14 +55,14 @@ class WriteProgress(NamedTuple):
 
 
 class Writer(Protocol):
-    """A group whose writes the rests are for."""
+    """A group whose writes get time on the event loop between slow queries."""
 
     def write_progress(self) -> WriteProgress: ...
 
 
 @dataclass(frozen=True, eq=False, slots=True)
 class WaitingQuery:
-    """A query in the scheduler. ``run`` is called once, in its turn, unless it is withdrawn."""
+    """A query that waits behind slow ones. ``run`` is called once in its turn, unless it is withdrawn."""
 
     caller: Hashable
     method: type
@@ -71,7 +71,11 @@ class WaitingQuery:
 
 @dataclass(slots=True)
 class _Rest:
-    """The time after a slow query of ``caller``. ``progress`` is from the start of the current pause."""
+    """The time after a slow query of ``caller``, in which other queries wait so that writes can proceed.
+
+    It consists of pauses of ``pause`` seconds. ``progress`` is each group's progress at the start of the
+    current pause.
+    """
 
     caller: Hashable
     pause: float
@@ -81,10 +85,12 @@ class _Rest:
 
 
 class QueryScheduler:
-    """The queries that wait on one event loop. Use it only on that loop; `scheduler_of` returns it.
+    """Makes the queries of one event loop take turns after a slow query, so that writes are not starved.
 
-    While `is_contended`, the owner of a query asks `may_run`, and otherwise calls `add`. It calls `record`
-    after each query that ran during a contention, or took more than `FAST` seconds of ``time.monotonic``.
+    Use it only on that loop; `scheduler_of` returns it. ``is_contended`` is True from a slow query until no
+    query is waiting. Meanwhile, the owner of a query asks `may_run` first, and calls `add` if the answer is
+    no. The owner calls `record` after each query that ran while ``is_contended`` was set, or took more than
+    `FAST` seconds of ``time.monotonic``.
     """
 
     def __init__(self) -> None:
@@ -100,7 +106,7 @@ class QueryScheduler:
         self._streak_end = -inf
 
     def may_run(self, caller: Hashable, method: type) -> bool:
-        """Return True if a query need not wait for its turn during a contention."""
+        """Return True if this caller's query method has proved fast, and need not wait behind slow ones."""
         return method in self._fast.get(caller, ())
 
     def add(self, query: WaitingQuery) -> None:

@@ -1,5 +1,6 @@
 """The replicated state that mosaik keeps beside the application's, to apply each command once.
 
-`session_table` decides which commands count. `idempotency` and `keys/` are its idempotency keys, and
-`purge_state` is the progress of purges, which is saved with it.
+`session_table` decides which commands run and which are duplicates. `idempotency` and `keys/` hold its
+idempotency keys. `purge_state`, which is saved with the table, is the progress of erasing deleted data from
+the members' files.
 """

@@ -1,4 +1,4 @@
-"""What the session table needs around its idempotency keys: their limits, their hashes and their refusal.
+"""Helpers for idempotency keys: their limits, their hashes, and the error when a limit is reached.
 
 The keys themselves are in `mosaik.replica.sessions.keys`.
 """
@@ -21,7 +21,7 @@ MAX_RESULT_BYTES: Final = 4 * 1024 * 1024
 
 
 def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
-    """Return the limits on idempotency keys in force after the last entry that ``metadata`` covers."""
+    """Return the group's limits on idempotency keys, as of the last entry that ``metadata`` describes."""
     settings = metadata.configs[-1][1].settings if metadata.configs else None
     if settings is None or settings.key_limits is None:
         return KeyLimits(MAX_KEYS, DEFAULT_KEY_LIMITS.period_ms)
@@ -31,22 +31,22 @@ def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
 def scoped_key(header: SessionHeader) -> bytes:
     """Return the hash of a command's idempotency key and caller, followed by the hash of the command.
 
-    The key's hash in the header already covers its scope. Adding the caller keeps callers' keys
-    apart.
+    The hash in the header already covers the key's scope, which is a namespace that the application may
+    choose. Adding the caller keeps different callers' keys apart.
     """
     key, command = header.key[:KEY_SIZE], header.key[-FINGERPRINT_SIZE:]
     return blake3(key + header.caller.encode()).digest(KEY_SIZE) + command
 
 
 class KeysFull(Rejected):
-    """Refuses a new idempotency key at a limit.
+    """The internal error for a command whose new idempotency key would exceed a limit on the keys.
 
-    It is cached as a rejection; the caller gets `TooManyKeys`.
+    It is cached like any rejection, so that a retry gets the same outcome. The caller gets `TooManyKeys`.
     """
 
 
 def refusal_of(limit: Limit, limits: KeyLimits) -> KeysFull:
-    """Return the refusal of a key that would exceed a limit."""
+    """Return the error for a command whose new idempotency key would exceed ``limit``."""
     holder = {
         Limit.SCOPE: "the key's scope already has its share of",
         Limit.CREDENTIAL: "the caller's credential already has its share of",

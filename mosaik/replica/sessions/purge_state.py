@@ -1,4 +1,7 @@
-"""The replicated state of purges, and the steps that change it; see `mosaik.services.purge`.
+"""The replicated progress of a *purge*, which erases deleted data from the files of every member.
+
+The members do that one at a time, each in its *turn*. Each *step* below is a log entry that changes the
+progress; see `mosaik.services.purge`.
 
 These classes and `MAX_FORMER` are part of the log format. A step may be logged twice.
 """
@@ -19,7 +22,7 @@ MAX_FORMER: Final = 100
 
 
 class Begin(Struct, frozen=True, array_like=True, tag=0):
-    """Begin a purge, which supersedes any earlier one.
+    """The log entry that begins a purge of deleted data from all files. It supersedes any earlier purge.
 
     ``unfinished`` describes the state machine's work that may still hold deleted values, with remedies.
     With ``backups``, the continuous backup deletes its older objects without waiting for their retention.
@@ -30,14 +33,17 @@ class Begin(Struct, frozen=True, array_like=True, tag=0):
 
 
 class Claim(Struct, frozen=True, array_like=True, tag=1):
-    """A step that makes it ``replica``'s turn to purge its files, if it is still ``holder``'s turn."""
+    """The log entry by which ``replica`` takes its turn to erase deleted data from its files.
+
+    It has an effect only if the turn still belongs to ``holder``, so two members cannot both take it.
+    """
 
     replica: Replica
     holder: Replica | None
 
 
 class TurnOutcome(Struct, frozen=True, array_like=True):
-    """How a member's turn to purge its own files has ended.
+    """The result of one member's attempt to erase deleted data from its own files.
 
     Attributes:
         error: Why it has failed, or an empty string.
@@ -56,16 +62,20 @@ class TurnOutcome(Struct, frozen=True, array_like=True):
 
 
 class Finish(Struct, frozen=True, array_like=True, tag=2):
-    """A step that ends a member's turn in the purge that began at log index ``index``."""
+    """The log entry that reports how one member's part of a purge has ended, and frees its turn.
+
+    ``index`` is the log index at which that purge began.
+    """
 
     index: int
     outcome: TurnOutcome
 
 
 class Forget(Struct, frozen=True, array_like=True, tag=3):
-    """A step that stops purges from waiting for the former members in ``replicas``.
+    """The log entry that stops purges from waiting for the former members in ``replicas``.
 
-    It also forgets the former members that are only counted, if their count is still ``unlisted``.
+    Purges otherwise wait for them, because their files may hold deleted data. Former members that did not fit
+    the list are only counted. They are forgotten too, if their count still equals ``unlisted``.
     """
 
     replicas: tuple[Replica, ...] = ()
@@ -77,7 +87,9 @@ step_codec: Final[Codec[PurgeStep]] = PlainCodec(PurgeStep)
 
 
 class PurgeState(Struct, frozen=True, array_like=True, tag=4):
-    """The latest purge, and the former members for which every purge waits.
+    """The progress of the latest purge, and the former members whose files may still hold deleted data.
+
+    Every purge waits for those former members.
 
     Attributes:
         index: The index at which the purge began, or 0 if there has been none.
@@ -101,7 +113,7 @@ class PurgeState(Struct, frozen=True, array_like=True, tag=4):
         return next((each for each in self.outcomes if each.replica == replica), None)
 
     def after(self, step: PurgeStep, index: int) -> PurgeState:
-        """Return the state after the step in the entry at ``index``."""
+        """Return the purge's progress after ``step``, which is in the log entry at ``index``."""
         if isinstance(step, Begin):
             return replace(
                 self,
@@ -132,7 +144,7 @@ class PurgeState(Struct, frozen=True, array_like=True, tag=4):
         return replace(self, holder=holder, outcomes=outcomes, former=former)
 
     def after_configuration(self, metadata: SnapshotMetadata) -> PurgeState:
-        """Return the state after the newest configuration entry of ``metadata``.
+        """Return a copy whose list of former members reflects the newest membership change in ``metadata``.
 
         A node that is a durable member again needs no entry in ``former``. Purges wait for it as a
         member, and its next removal lists it again.

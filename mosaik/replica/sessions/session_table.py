@@ -2,9 +2,10 @@
 
 Theory of operation
 -------------------
-A sender that does not learn a command's outcome sends it again, so the log may hold the command twice.
-This table is fed by the same log as the state machine, and is a function of that log alone. Its limits
-are therefore part of the log format.
+A sender that does not learn a command's outcome sends it again, so the log may hold the command twice. Each
+sender therefore has a *session*, and puts a *header* with the session's id and a sequence number before each
+command. This table is fed by the same log as the state machine, and is a function of that log alone. Its
+limits are therefore part of the log format.
 
 **Order.** A session expects one sequence number. A command with that number is applied. One with a lower
 number is a duplicate, and gets the cached result. One with a higher number is refused, because an earlier
@@ -24,13 +25,14 @@ commands hold `MAX_RESULT_BYTES`. The expected sequence number stays, so its com
 and one byte tells whether that command was rejected.
 
 **A repeat** is an entry whose command the leader has left out. It is admitted as that command would be,
-except that it is never applied. If its key has expired, it uses up nothing, and the sender tries again.
+except that it is never applied. If its idempotency key has expired, its sequence number stays unused, and the
+sender tries again.
 
 **Callers.** A session belongs to the caller that began it, and each caller has its own idempotency keys.
 The table also holds the `Access` record. It refuses the entries of a revoked caller, which a member
 that has not applied the revocation may still propose. A duplicate keeps its first outcome.
 
-**A purge** drops all cached results. The table holds its `PurgeState` too.
+**A purge**, which erases deleted data, drops all cached results. The table holds its `PurgeState` too.
 
 `admit` and `record` handle one entry of any kind. Nearly all entries are the command that their session
 expects next. `take_expected` and `record_runs` handle many of those at once, across sessions. The table
@@ -95,7 +97,7 @@ _Cached = bytes | bool | int | float | None
 
 
 class CachedResult(Struct, frozen=True, gc=False):
-    """The outcome of a duplicate: the index and the result of the entry that was applied.
+    """The outcome of a retried command: the log index and the result from when it was first applied.
 
     If the result is an `UnavailableResult`, ``applied_at`` may be the index of a later entry.
     """
@@ -105,7 +107,7 @@ class CachedResult(Struct, frozen=True, gc=False):
 
 
 class Skipped(Enum):
-    """The outcome of an entry that was not applied, and did not use up its sequence number."""
+    """Why a command in the log was not applied. Its sequence number stays unused, so it can be retried."""
 
     #: The session has ended, or belongs to another cluster or caller.
     NO_SESSION = 0
@@ -115,9 +117,9 @@ class Skipped(Enum):
 
 
 class Deferred(VersionNotInForce):
-    """The outcome of a command that its sender must send again later; see `versions.deferral`.
+    """The outcome of a command that the leader cannot run yet, as during an upgrade.
 
-    The application's caller never sees it.
+    mosaik sends the command again later, so the application never sees this error. See `versions.deferral`.
     """
 
 
@@ -129,10 +131,10 @@ class _Epochs(Struct, array_like=True, tag=0):
 class Session(Struct, array_like=True, tag=1, gc=False):
     """One sender's session: the sequence number that it expects next, and its latest results.
 
-    ``results`` and their log ``indices`` belong to the sequence numbers just below ``expected``.
-    ``size`` is the total length of the encoded results. ``dropped`` has one byte for each of the
-    commands before those, whose results were dropped: the position in `STAND_INS` of what replaces
-    the result.
+    ``results`` and their log ``indices`` belong to the sequence numbers just below ``expected``. ``size`` is
+    the total length of the encoded results. ``dropped`` has one byte for each of the commands before those,
+    whose results were dropped. The byte selects a placeholder from `STAND_INS`, which tells whether the
+    command was rejected.
     """
 
     id: int
@@ -164,7 +166,7 @@ class SessionImage(NamedTuple):
         return cls([], KeyTable())
 
     def needs_result_after(self, index: int) -> bool:
-        """Return True if a retry may ask for the result of an entry after ``index``.
+        """Return True if a retry may still ask for the result of a command after the log index ``index``.
 
         Members' own sessions do not count, because a member gets its results from its own replica.
         """
@@ -175,7 +177,7 @@ class SessionImage(NamedTuple):
 
 
 def size_of_row(row: SessionState) -> int:
-    """Return the approximate bytes of the results in a row."""
+    """Return the approximate bytes of the cached results in one row of the session table."""
     return row.size + _RESULT_OVERHEAD * len(row.results) if isinstance(row, Session) else 0
 
 
@@ -184,7 +186,7 @@ def _length(results: Sequence[_Cached]) -> int:
 
 
 def _are_plain(atoms: Sequence[Any]) -> bool:
-    """Return True if MessagePack holds these atoms as they are, and none can be too large."""
+    """Return True if MessagePack can encode these simple values directly, within `MAX_RESULT_BYTES`."""
     try:
         return len(encode_plain(atoms)) <= MAX_RESULT_BYTES
     except (OverflowError, UnicodeError):
@@ -192,14 +194,15 @@ def _are_plain(atoms: Sequence[Any]) -> bool:
 
 
 class SessionTable:
-    """The sessions and idempotency keys as of the last applied entry.
+    """Remembers which commands have run, by sequence number and idempotency key, so that none runs twice.
 
     Attributes:
-        epoch: The epoch for the headers of a new session. It is 0 until a cluster has started.
+        epoch: A counter that rises with each new session. A new session's headers carry its value, which
+            tells them from late duplicates of an ended session. It is 0 until a cluster has started.
         keys: The idempotency keys. `load` replaces the object.
-        store: Where this replica keeps their pages.
-        access: The revoked names. A change replaces the object.
-        purge: The latest purge and the former members. A change replaces the object.
+        store: Where this replica keeps the pages of those keys.
+        access: The names of the revoked credentials. A change replaces the object.
+        purge: The latest purge of deleted data, and the former members. A change replaces the object.
         on_purge: Called with the index of each step of a purge, before the next entry is applied.
         observers: By session id and caller, a function that gets the first sequence number, the first
             index and the original results of commands when they are applied. It is not replicated.
@@ -227,13 +230,16 @@ class SessionTable:
         return len(self._sessions)
 
     def export(self) -> SessionImage:
-        """Return a copy of the table. It shares the pages of the keys."""
+        """Return a copy of the table, as for a snapshot.
+
+        The immutable pages that hold the idempotency keys are shared, not copied.
+        """
         sessions = map(Session.copy, self._sessions.values())
         epochs = _Epochs(self.epoch, self._horizon)
         return SessionImage([epochs, self.purge, *sessions, self.access], self.keys.copy())
 
     def load(self, image: SessionImage, limits: KeyLimits = DEFAULT_KEY_LIMITS) -> None:
-        """Replace the table with one from `export`, which had these limits for its keys."""
+        """Replace the contents with a copy from `export`. ``limits`` apply to its idempotency keys."""
         self.epoch = self._horizon = self._result_bytes = 0
         #: All sessions, and those that may have results. Both start with the least recently used.
         self._sessions: OrderedDict[int, Session] = OrderedDict()
@@ -255,10 +261,11 @@ class SessionTable:
                 self.epoch, self._horizon = row.epoch, row.horizon
 
     def fork(self) -> SessionTable:
-        """Return a table that decides as this one will, for entries that this one gets later.
+        """Return a copy with which the leader can detect duplicates among commands not yet committed.
 
-        It has none of the results so far. It has no observers, which would acknowledge a command early.
-        It does not follow the former members, which decide about no command.
+        It makes the same decisions that this table will make when it gets those commands. It has none of the
+        results so far. It has no observers, which would acknowledge a command early. It does not track the
+        former members, because no decision depends on them.
         """
         fork = SessionTable(self._machine)
         fork.codec = self.codec
@@ -272,13 +279,19 @@ class SessionTable:
         return fork
 
     def start_cluster(self, time_ms: int) -> None:
-        """End all sessions. The keys stay, because the state still has the effects of their commands."""
+        """End all sessions, because a new cluster starts from this state, as after a restore.
+
+        The idempotency keys stay, because the state still has the effects of their commands.
+        """
         while self._sessions:
             self._end_oldest()
         self.epoch = self._horizon = max(self.epoch + 1, time_ms << 20)
 
     def change_configuration(self, metadata: SnapshotMetadata) -> None:
-        """Remember the members that the newest configuration of ``metadata`` has removed."""
+        """Remember the members that the newest membership change in ``metadata`` has removed.
+
+        Their files may still hold deleted data, which a purge must account for.
+        """
         self.purge = self.purge.after_configuration(metadata)
 
     def has_ended(self, session: SessionId) -> bool:
@@ -286,14 +299,15 @@ class SessionTable:
         return session.epoch < self._horizon and session.number not in self._sessions
 
     def awaits(self, session: int, sequence: int) -> bool:
-        """Return True if a session has begun, and has not used up this sequence number."""
+        """Return True if the session exists, and still accepts a command with this sequence number."""
         found = self._sessions.get(session)
         return found is not None and sequence >= found.expected
 
     def is_repeat(self, header: SessionHeader, time_ms: int) -> bool:
-        """Return True if a command must be skipped, as its sequence number or idempotency key is used up.
+        """Return True if a command must be skipped, as its sequence number or idempotency key was used.
 
-        This changes nothing. It raises `UnreadablePage` if a page of keys is corrupt.
+        That is also assumed if its session has ended. This changes nothing. It raises `UnreadablePage` if a
+        page of keys is corrupt.
         """
         if header.session not in self._sessions:
             if header.epoch < self._horizon:
@@ -303,9 +317,10 @@ class SessionTable:
         return bool(header.key) and self.keys.find(scoped_key(header), time_ms) is not None
 
     def admit(self, header: SessionHeader, index: int, time_ms: int) -> object:
-        """Return the outcome of a session's entry, or None if its command must be applied.
+        """Decide whether a command in the log must run. Return None if so, and otherwise its outcome.
 
-        After None, the caller must apply the command and then call `record`.
+        That outcome may be the cached result of a duplicate, or a refusal. After None, the caller must apply
+        the command and then call `record`.
         """
         if header.caller and (refusal := self.access.refusal(header.caller)) is not None:
             return self._refuse(header, index, refusal)
@@ -354,7 +369,11 @@ class SessionTable:
         return outcome
 
     def _admit_key(self, header: SessionHeader, time_ms: int) -> FirstUse | Rejected | None:
-        """Return the first use of a key, or why it is refused, or None if its command must be applied."""
+        """Look up a command's idempotency key, and return None if the key is new and the command must run.
+
+        Otherwise return the key's first use, or the error if the key belongs to a different command or would
+        exceed a limit.
+        """
         hashes = scoped_key(header)
         if (use := self.keys.find(hashes, time_ms)) is not None:
             return use if use.hashes == hashes else key_conflict(use.log_index)
@@ -370,9 +389,10 @@ class SessionTable:
         self.on_purge(index)
 
     def _refuse(self, header: SessionHeader, index: int, refusal: Rejected) -> object:
-        """Return the outcome of a revoked caller's entry, and change nothing.
+        """Return the outcome of a command whose caller's credential is revoked, and change nothing.
 
-        A refusal says that the command had no effect, which is false if an earlier attempt was applied.
+        That is normally ``refusal``. But a refusal says that the command had no effect, so a retry of a
+        command that was already applied gets its original outcome.
         """
         if header.op not in (SessionOp.COMMAND, SessionOp.REPEAT):
             return refusal
@@ -384,7 +404,10 @@ class SessionTable:
         return refusal
 
     def _recall(self, session: Session, age: int, index: int) -> CachedResult:
-        """Return the outcome of a duplicate. The session's latest command has the age 1."""
+        """Return the cached outcome of a retried command.
+
+        ``age`` is 1 for the session's latest command, 2 for the one before it, and so on.
+        """
         if (beyond := age - len(session.results)) > 0:
             is_known = beyond <= len(session.dropped)
             stand_in = STAND_INS[session.dropped[-beyond]] if is_known else NO_OUTCOME
@@ -397,7 +420,10 @@ class SessionTable:
         )
 
     def _decode(self, index: int, encoded: bytes) -> CachedResult:
-        """Decode a cached result. A `Machine`'s result stays encoded, as its caller may have other code."""
+        """Decode a cached result for a retried command.
+
+        A `Machine`'s result stays encoded, because its caller may run another release and decodes it itself.
+        """
         if self._returned is None or encoded in STAND_INS:
             return CachedResult(index, self.codec.decode(encoded))
         returned = self._returned(None)
@@ -414,10 +440,10 @@ class SessionTable:
         results: Sequence[Any],
         known: Mapping[int, bytes],
     ) -> None:
-        """Cache the result of the command that `admit` has just let pass, and remember its idempotency key.
+        """Cache the result of the command that `admit` has just let run, and remember its idempotency key.
 
-        ``results`` has exactly one item. ``known`` maps its position to its encoding, unless the
-        result is an atom such as a number.
+        ``results`` has exactly one item. ``known`` maps position 0 to that result's encoding, unless the
+        result is a simple value such as a number.
         """
         cached = self._all_to_cached(results, known)
         self._cache(self._sessions[header.session], [index], cached, _length(cached))
@@ -437,10 +463,11 @@ class SessionTable:
     def take_expected(
         self, runs: Iterable[SessionRun], caller: str, time_ms: int
     ) -> tuple[list[SessionRun], int]:
-        """Return the leading ``runs`` whose commands their sessions expect next, and the number of commands.
+        """Find the leading commands that are certainly no duplicates, so that they can be applied in bulk.
 
-        `admit` would let all these commands pass at any log time up to ``time_ms``. This changes
-        nothing.
+        Each of ``runs`` describes consecutive commands of one session. Return the leading runs that start at
+        the sequence number which their session expects next, and their number of commands. `admit` would let
+        all these commands pass at any timestamp up to ``time_ms``. This changes nothing.
         """
         sessions, count = self._sessions, 0
         taken: list[SessionRun] = []
@@ -471,9 +498,10 @@ class SessionTable:
         results: Sequence[Any],
         known: Mapping[int, bytes],
     ) -> None:
-        """Update the table for applied commands from `take_expected`, as `admit` and `record` would.
+        """Cache the results of commands that were applied in bulk, and advance their sessions.
 
-        There is one result per applied command, and the first command is at log index ``index``.
+        ``runs`` come from `take_expected`. The effect is that of `admit` and `record` for each command. There
+        is one result per applied command, and the first command is at log index ``index``.
         """
         cached = self._all_to_cached(results, known)
         start = 0
@@ -495,7 +523,11 @@ class SessionTable:
     def _all_to_cached(
         self, results: Sequence[Any], known: Mapping[int, bytes]
     ) -> Sequence[_Cached]:
-        """Return the results in their cached form: ``results`` itself if none needs encoding."""
+        """Return the results as the cache holds them: numbers and None as they are, and others encoded.
+
+        ``known`` has the encodings that already exist, by position. If no result needs encoding, the return
+        value is ``results`` itself.
+        """
         if len(known) == len(results):
             return [*known.values()]
         if known or not _are_plain(results):
@@ -548,9 +580,9 @@ class SessionTable:
                 break
 
     def _drop_unanswered(self, session: Session, count: int) -> None:
-        """Drop a session's oldest ``count`` results, which its sender may lack.
+        """Drop a session's oldest ``count`` cached results, although its sender may not have received them.
 
-        Keep which were rejections.
+        Remember for each whether the command was rejected, so that a retry still learns that much.
         """
         kinds = bytes(
             STAND_INS.index(stand_in_for(each) if isinstance(each, bytes) else NO_RESULT)

@@ -1,4 +1,4 @@
-"""The comparison of the members' states, which detects a machine that is not deterministic.
+"""Compares hashes (*digests*) of the members' states, to detect a machine that is not deterministic.
 
 Theory of operation
 -------------------
@@ -50,7 +50,7 @@ _PAUSE_FACTOR: Final = 100
 
 
 def _remember(digests: deque[StateDigest], new: StateDigest) -> None:
-    """Add a member's digest. It replaces one of the same entry, so that no member counts twice."""
+    """Add a member's state digest. It replaces one for the same entry, so that no member counts twice."""
     for old in [each for each in digests if each.last == new.last]:
         digests.remove(old)
     digests.append(new)
@@ -90,7 +90,7 @@ class StateDigests:
         self._received: dict[PeerId, deque[StateDigest]] = {}
 
     def _peers(self) -> list[Bond]:
-        """Return the bonds with the members whose states can be compared with this one."""
+        """Return the connections to the other members, or none if the machine's state cannot be hashed."""
         return list(self._port.bonds) if self._is_supported else []
 
     def start_checks(self) -> None:
@@ -119,7 +119,7 @@ class StateDigests:
             bond.send(point)
 
     def _is_confirmed(self, index: int) -> bool:
-        """Return True if every bonded member has sent a digest for ``index`` that equals this node's."""
+        """Return True if every connected member has sent the same state digest for ``index`` as this one."""
         if not self._own or self._own[-1].last.index != index:
             return False
         return all(self._own[-1] in self._received.get(it.remote, ()) for it in self._peers())
@@ -143,7 +143,10 @@ class StateDigests:
         self._port.wake()
 
     def stop_waiting(self) -> None:
-        """End the wait of a due snapshot, because it is being taken or is no longer due."""
+        """Stop waiting for the members to agree on a snapshot's index.
+
+        The snapshot is being taken, or is no longer due.
+        """
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._has_timed_out = None, False
@@ -154,7 +157,10 @@ class StateDigests:
             self._port.wake()
 
     def limit(self, index: int) -> int:
-        """Return how far the committed entries up to ``index`` may be applied now."""
+        """Return how far the committed entries up to ``index`` may be applied now.
+
+        Applying pauses at the index at which the members have agreed to compare their states.
+        """
         return index if self.point is None else min(index, self.point)
 
     def _on_point(self, point: SnapshotPoint) -> None:
@@ -170,7 +176,7 @@ class StateDigests:
         return self._machine.state_digest() if self._peers() else None
 
     def publish(self, last: LogId, digest: bytes) -> None:
-        """Send and compare the digest of this node's state after the entry ``last``."""
+        """Send the digest of this node's state after the entry ``last`` to the peers, and compare theirs."""
         if self._port.fenced.value:
             return  # It must not help to outvote another member.
         own = StateDigest(last, self._code, Digest.hash(digest))
@@ -193,7 +199,7 @@ class StateDigests:
                 self._judge(own)
 
     def on_state_replaced(self) -> None:
-        """Forget this node's digests. The next state must not be judged by them."""
+        """Forget this node's digests, because they describe a state that has been reset or restored."""
         self._own.clear()
 
     def on_unbonded(self, bond: Bond) -> None:

@@ -6,17 +6,21 @@ A snapshot is first durable in the snapshot store, then *pending* while the core
 log, and then *recorded*. Only the log's durable record says which snapshot a restart needs. So a file
 is deleted only when it is neither recorded nor pending, and nothing is deleted while a file is being
 written. After a crash or a failed write, the record is read again and the rest are leftovers.
+
 A file of a cluster that this log is not known to have belonged to is never deleted. The log may be new
 by mistake, or restored from a backup, while another store still needs that file.
+
 A file of entries that the log lacks stays until a snapshot of them is recorded. It may be their last copy;
 see `mosaik.replica.snapshots.rescue`.
 
-The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore
-be restored and continued from the log. A member that is catching up holds pruning back, so that it
-does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
-A continuous backup holds pruning back in the same way, by a `LogHold` with a limit of its own.
-Every hold ends earlier if the disk has no room for it; see `mosaik.services.disk_room`.
-The manager retains more for a machine whose log has a weight, and whose snapshots are therefore closer.
+The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore be
+restored and continued from the log. Entries that a member still needs to catch up are not pruned, so that it
+does not need a second snapshot after the first. That protection has a limit of `MIN_HELD_BYTES` or more. A
+continuous backup protects entries in the same way, by a `LogHold` with a limit of its own. Both limits are
+lower if the disk has no room; see `mosaik.services.disk_room`.
+
+A machine whose log is slow to replay takes snapshots more often. The manager then retains more entries, so
+that its log is not shorter.
 """
 
 import asyncio
@@ -52,7 +56,7 @@ def index_of(snapshot: SnapshotRef | None) -> int:
 
 
 class Inventory:
-    """The snapshots of one open log.
+    """Tracks the snapshot files of one open log, and decides which to keep and how far to prune the log.
 
     Args:
         checksum_at: Returns the checksum of the log's entry at an index, or 0 if it has none.
@@ -107,11 +111,14 @@ class Inventory:
 
     @property
     def is_recorded_invalid(self) -> bool:
-        """True if the snapshot that the log names is corrupt or missing, so a new one should replace it."""
+        """True if the snapshot from which the log would restart is corrupt or missing.
+
+        A new snapshot should then replace it.
+        """
         return self.recorded is not None and self.recorded not in self.valid
 
     def is_pending(self, snapshot: SnapshotRef) -> bool:
-        """Return True if the core may still make this snapshot the one that the log names."""
+        """Return True if this snapshot is stored, and may yet be recorded as the one to restart from."""
         return snapshot in self._pending
 
     def update(self, recorded: SnapshotRef | None, pruned_index: int) -> None:
@@ -151,7 +158,10 @@ class Inventory:
         self.valid = sorted([*others, snapshot], key=index_of)
 
     def add_pending(self, snapshot: SnapshotRef) -> None:
-        """Protect a new file until the log has recorded it or a newer one. Call it within `writing`."""
+        """Protect a new snapshot from deletion until the log has recorded it or a newer one.
+
+        Call this within `writing`.
+        """
         self._clusters.add(snapshot.metadata.cluster_id)
         if snapshot == self.recorded:  # The file replaced a corrupt one of the same name.
             self._add_valid(snapshot)
@@ -171,13 +181,16 @@ class Inventory:
         self.valid = [each for each in self.valid if each != snapshot]
 
     def confirm(self, snapshot: SnapshotRef) -> None:
-        """Treat ``snapshot`` as valid again after a successful read, if it is the one that the log names."""
+        """Treat ``snapshot`` as valid again after a successful read, if the log restarts from it."""
         if snapshot == self.recorded:
             self._add_valid(snapshot)
 
     @contextmanager
     def pin(self, snapshot: SnapshotRef) -> Generator[None]:
-        """During the block, keep a `valid` snapshot's file and, up to a size limit, the entries after it."""
+        """During the block, do not delete this `valid` snapshot, or prune the log entries after it.
+
+        The entries are protected only up to a size limit.
+        """
         self._pinned.append(snapshot)
         try:
             yield
@@ -188,9 +201,10 @@ class Inventory:
 
     @contextmanager
     def pin_newest(self, applied: int) -> Generator[SnapshotRef | None]:
-        """Pin and yield the newest snapshot up to the index ``applied``, or else pin the whole log.
+        """Yield the newest snapshot up to the index ``applied``, and protect it and the later entries.
 
-        A pending snapshot counts, because the core may already have been asked to prune up to it.
+        If there is none, yield None and protect the whole log from pruning. A snapshot that the log has yet
+        to record counts too, because pruning up to it may already have been requested.
         """
         local = [each for each in (*self._pending, *self.valid) if index_of(each) <= applied]
         newest = max(local, key=index_of, default=None)
@@ -199,7 +213,11 @@ class Inventory:
 
     @contextmanager
     def pin_oldest(self, applied: int) -> Generator[SnapshotRef | None]:
-        """Pin the whole log if it is unpruned. Otherwise do as `pin_newest`, with the oldest snapshot."""
+        """Yield the oldest usable snapshot up to index ``applied``, and protect it and the later entries.
+
+        If the log was never pruned, or there is no such snapshot, yield None and protect the whole log from
+        pruning.
+        """
         start = max(self.pruned_index, self.pruning_to)
         local = [
             each for each in (*self._pending, *self.valid) if start <= index_of(each) <= applied
@@ -210,7 +228,7 @@ class Inventory:
 
     @asynccontextmanager
     async def writing(self) -> AsyncGenerator[None, None]:
-        """Delete nothing while a file is written."""
+        """Prevent the deletion of snapshot files during the block, in which the caller writes a new one."""
         async with self._deleting:
             self._writers += 1
         try:
@@ -220,7 +238,11 @@ class Inventory:
             self._on_changed()
 
     async def scan(self, cluster_id: bytes) -> list[Exception]:
-        """Add the stored snapshots from which the log continues to `valid`. Return the read errors."""
+        """List the snapshot store, and add the snapshots that fit this log to `valid`.
+
+        A snapshot fits if the log has all entries after it. Return the errors that occurred while reading the
+        files.
+        """
         errors: list[Exception] = []
         found = await self.archive.list(errors.append, skip={each.name for each in self.valid})
         self._clusters.add(cluster_id)
@@ -253,7 +275,10 @@ class Inventory:
         return False
 
     def prune_target(self, new: SnapshotRef) -> int:
-        """Return the index up to which the log may be pruned once ``new`` is recorded."""
+        """Return the index up to which the log may be pruned once the snapshot ``new`` is in use.
+
+        That is the index of the oldest snapshot that the policy keeps, or 0 while there are too few.
+        """
         indices = sorted({*map(index_of, self.valid), index_of(new)})
         keep = self._policy.keep
         return indices[-keep] if len(indices) >= keep else 0
@@ -273,17 +298,17 @@ class Inventory:
         return self._limited(target, min(held, pinned), applied_bytes - limit)
 
     def _limited(self, target: int, held: int, oldest_bytes: float) -> int:
-        """Return ``target``, lowered to ``held`` so that the entries after ``held`` stay in the log.
+        """Return how far to prune: ``target``, or less so that the entries after index ``held`` remain.
 
-        Entries that were applied before the byte count ``oldest_bytes`` do not stay, which limits
-        the log's size.
+        To limit the log's size, entries do not remain if they were applied before the total of applied bytes
+        had reached ``oldest_bytes``.
         """
         expired = [index for index, at in self.marks if at < oldest_bytes]
         return min(target, max([held, *expired]))
 
     @property
     def can_delete(self) -> bool:
-        """True if `delete_unused` has work and no file is being written."""
+        """True if there may be snapshot files to delete, and no file is being written."""
         return self.has_garbage and not self._writers
 
     async def delete_unused(self, retain_index: int) -> None:
@@ -306,9 +331,10 @@ class Inventory:
             await self.archive.retain([*needed, *self._ahead], self._clusters)
 
     async def delete_before(self, index: int) -> list[str] | None:
-        """Delete the snapshots from before ``index``. Return the names of files that this log may not delete.
+        """Delete the snapshots from before the log index ``index``, and return the names of leftover files.
 
-        Return None if the log, a backup or a transfer still needs one, or if a file is being written.
+        Those are files that this log may not delete. Return None if the log, a backup or a transfer still
+        needs an older snapshot, or if a file is being written.
         """
         if min([self.pruned_index, *map(index_of, self._pinned)]) < index:
             return None

@@ -1,9 +1,12 @@
 """The snapshot manager: it takes snapshots, has the log pruned, and decides when to restore.
 
+The *recorded* snapshot is the one that the log durably names as the point to restart from. The *core* is the
+Raft algorithm, which has that record written and the log pruned.
+
 Theory of operation
 -------------------
-The driver calls `SnapshotManager.poll` after every step and every applied chunk. It starts at most one
-job at a time:
+`SnapshotManager.poll` runs in the driver's periodic checks, and whenever applied entries may have made a job
+due. It starts at most one job at a time:
 
 * **Restoring** comes first and cancels any other job. The applier and all queries are suspended until
   the machine is whole again. `Restorer` does the work.
@@ -63,7 +66,7 @@ _WEIGHTED_BYTES: Final = 512
 
 
 class _PageFiles(Protocol):
-    """The jobs of `PageFiles`, which the manager runs between its own.
+    """The methods of `PageFiles`, the owner of the on-disk rows and keys, that the snapshot manager calls.
 
     It is a protocol because calls go both ways: a checkpoint must not overlap with a snapshot or a restore,
     and `PageFiles` resumes the machine through the manager.
@@ -81,7 +84,7 @@ class _PageFiles(Protocol):
 
 
 class SnapshotManager:
-    """The snapshots of one group on this node.
+    """Takes, restores and deletes the snapshots of one group on this node, in one background job at a time.
 
     Attributes:
         digests: The comparison of the machine's state with the other members'.
@@ -135,7 +138,10 @@ class SnapshotManager:
         host.snapshots = self
 
     def attach(self, archive: SnapshotArchive | None, opened: OpenedLog) -> None:
-        """Start on an open log. ``archive`` is None if there is no snapshot store; see also `Inventory`."""
+        """Start managing the snapshots of a newly opened log.
+
+        ``archive`` is None if the node has no snapshot store. See also `Inventory`.
+        """
         if archive is not None:
             hold = next(filter(None, (each.log_hold() for each in self._port.services)), None)
             self.inventory = Inventory(
@@ -146,7 +152,10 @@ class SnapshotManager:
         self._prune_target = self._full_index = self._freed_index = 0
 
     def detach(self, error: Callable[[], MosaikError] | None = None) -> None:
-        """Cancel the job, and fail the callers of `take`. Call `wait_idle` before the next `attach`."""
+        """Cancel the background job and fail the callers of `take`, because the log is being closed.
+
+        Call `wait_idle` before the next `attach`.
+        """
         self.inventory = None
         self._cancel_job()
         self._clear_retry()
@@ -159,12 +168,12 @@ class SnapshotManager:
                 request.set_exception(error() if error is not None else failure)
 
     async def wait_idle(self) -> None:
-        """Wait until the cancelled job has ended and no thread uses the machine."""
+        """Wait until the background job, such as a restore, has ended and no thread uses the machine."""
         while self._job is not None:
             await asyncio.wait([self._job])
 
     async def wait_for_scan(self) -> None:
-        """Wait until the `inventory` has the snapshots from before the log was opened."""
+        """Wait until the snapshot store has been listed, so that `inventory` has the older snapshots too."""
         while self._needs_scan and self.inventory is not None:
             self.poll()
             if self._job is None:
@@ -183,7 +192,7 @@ class SnapshotManager:
         return self._last_size
 
     def on_machine_reset(self) -> None:
-        """Drop the job and the counters, which belong to the state that is being discarded."""
+        """Cancel the background job and reset the counters, because the machine's state is discarded."""
         if self.page_files is not None:
             self.page_files.renew()
         self._cancel_job()
@@ -196,7 +205,10 @@ class SnapshotManager:
         self._last_bytes = self._applier.applied_bytes
 
     def on_fenced(self) -> None:
-        """Cancel a restore, which would resume the machine. No further job starts."""
+        """Cancel any restore, because this member's state has diverged and it must stay out of service.
+
+        A finished restore would resume the machine. No further background job starts.
+        """
         if self.is_restoring:
             self._cancel_job()
 
@@ -211,9 +223,9 @@ class SnapshotManager:
         self._host.on_restored()
 
     async def take(self) -> SnapshotRef:
-        """Return a snapshot that the log names and that includes everything applied.
+        """Return a snapshot that includes every applied entry. Take one unless the latest already does.
 
-        Take one if necessary.
+        The log has recorded the result as the snapshot to restart from.
         """
         if not self._machine.supports_snapshots:
             raise ConfigError(why_no_snapshots(self._machine))
@@ -224,14 +236,15 @@ class SnapshotManager:
         return await request
 
     def want(self, index: int) -> None:
-        """Make a snapshot due unless the last one includes ``index``, because a peer needs it."""
+        """Take a snapshot soon that includes ``index``, for a peer, unless the last one already does."""
         self._wanted_index = index
         self._port.wake()
 
     def free_space(self) -> bool:
         """Shorten the log, because its store is full. Return False if that is not possible now.
 
-        This ignores ``keep``, the backup and the members that are catching up.
+        The log is pruned up to the latest snapshot, or a new snapshot becomes due. This ignores the policy's
+        ``keep``, the backup and the members that are catching up.
         """
         view, inventory = self._port.view, self.inventory
         if view is None or inventory is None or self._applier.is_suspended:
@@ -253,9 +266,10 @@ class SnapshotManager:
         return self._retry_timer is None
 
     async def prune_to_recorded(self, *, force: bool) -> bool:
-        """Prune the log regardless of ``keep``, and return True once it has become shorter.
+        """Prune the log up to the latest snapshot, and return True once it has become shorter.
 
-        With ``force``, also ignore the backup and the members that are catching up.
+        This ignores the policy's ``keep``. With ``force``, it also prunes entries that the backup or a member
+        that is catching up still needs.
         """
         inventory = self.inventory
         may_prune = self._may_prune and self._machine.supports_snapshots
@@ -275,13 +289,17 @@ class SnapshotManager:
         return inventory.pruned_index >= index
 
     async def delete_unused(self) -> None:
-        """Delete the snapshots that nothing needs. Call it only within a job."""
+        """Delete the snapshots that nothing needs. Call it only from the manager's background job."""
         inventory = self.inventory
         if inventory is not None and inventory.can_delete and not self._port.fenced.value:
             await self._clean(inventory)
 
     def require_inventory(self) -> Inventory:
-        """Return `inventory`. Raise `StorageUnavailable` or `ConfigError` if there is none."""
+        """Return the `Inventory` of this node's snapshot files.
+
+        Raise `StorageUnavailable` while the log is not open, and `ConfigError` if the node has no snapshot
+        store.
+        """
         if self.inventory is not None:
             return self.inventory
         if self._port.view is None:
@@ -289,10 +307,10 @@ class SnapshotManager:
         raise ConfigError(NO_STORE)
 
     async def receive(self, snapshot: SnapshotRef, blocks: AsyncIterable[bytes]) -> SnapshotRef:
-        """Verify and store a peer's snapshot, hand it to the core, and return its local reference.
+        """Verify and store a peer's snapshot, pass it to the consensus core, and return the local copy.
 
-        The call must have ended before the log is opened again. It raises as `require_inventory`,
-        `SnapshotArchive.write_raw` does.
+        The call must have ended before the log is opened again. It raises the errors of `require_inventory`
+        and `SnapshotArchive.write_raw`.
         """
         inventory = self.require_inventory()
         async with inventory.writing():
@@ -309,7 +327,10 @@ class SnapshotManager:
         return local
 
     def report_invalid(self, snapshot: SnapshotRef, error: StorageError) -> None:
-        """Stop using a local snapshot that is corrupt or missing. If the log names it, a new one is taken."""
+        """Stop using a local snapshot that is corrupt or missing.
+
+        If the log would restart from it, a new one is taken.
+        """
         log.error(
             "%s: the snapshot at index %d is unusable: %s", self._name, index_of(snapshot), error
         )
@@ -333,14 +354,14 @@ class SnapshotManager:
 
     @property
     def is_missing(self) -> bool:
-        """True if the snapshot of a pruned log is lost, while the machine still has its state."""
+        """True if the snapshot that a pruned log needs is lost, but the machine can still write a new one."""
         inventory = self.inventory
         if inventory is None or self._applier.is_suspended:
             return False
         return inventory.is_recorded_invalid and inventory.pruned_index > 0
 
     def retry_now(self) -> None:
-        """End the pause after a failed job."""
+        """Retry a failed snapshot or cleanup now, without waiting for the backoff to end."""
         self._clear_retry()
         self._port.wake()
 
@@ -350,7 +371,7 @@ class SnapshotManager:
         return self.is_missing and self._retry_timer is None
 
     def on_applied(self) -> None:
-        """Call `poll` if the entries that were just applied can have made a job due."""
+        """Start a snapshot or another background job, if the entries just applied have made one due."""
         if self.page_files is not None:
             self.page_files.on_applied()
         applier, policy = self._applier, self.policy
@@ -463,7 +484,7 @@ class SnapshotManager:
             self._start(self._clean(inventory), "cleanup")
 
     def _can_record(self, view: View) -> bool:
-        """Return True if the core would accept a snapshot of the applied state, and name it in the log."""
+        """Return True if the log would accept a snapshot of the current state as its restart point."""
         applier, metadata = self._applier, self._applier.metadata(view.cluster_id)
         # After the store was reopened, the core must relearn that the applied entries are committed.
         is_committed = index_of(view.snapshot) <= applier.applied <= view.applicable_index
@@ -477,9 +498,9 @@ class SnapshotManager:
 
     @property
     def plain_interval(self) -> float:
-        """The least bytes of log between two snapshots if entries were not weighted, or 0 if they are not.
+        """The least bytes of log between two snapshots, if the cost of replaying entries were ignored.
 
-        See `_weighted_bytes`.
+        It is 0 if this machine's entries count only with their size anyway; see `_weighted_bytes`.
         """
         return self.policy.log_ratio * self._last_size if self._log_weight > 1 else 0
 
@@ -566,7 +587,7 @@ class SnapshotManager:
         self._port.wake()
 
     def _pause_after(self, what: str, error: Exception) -> None:
-        """Log a failed job, and start no automatic one for a while."""
+        """Log that a snapshot or cleanup has failed, and start no automatic one for a while."""
         self._clear_retry()
         pause = self._backoff.next()
         # The traceback helps only if the application's code or a third-party store raised.
@@ -591,11 +612,14 @@ class SnapshotManager:
 
     @property
     def _retain_index(self) -> int:
-        """The lowest index that a bonded member still needs from this leader, or 0."""
+        """The lowest index that a connected member still needs from this leader, or 0."""
         return self._port.core.retain_index if self._port.core is not None else 0
 
     def _submit(self, item: Compact | SnapshotReceived) -> None:
-        """Pass a durable snapshot to the core. It may make room for a refused write."""
+        """Tell the consensus core about a stored snapshot, and retry any write that found the disk full.
+
+        The snapshot lets the log be pruned, which may make room for that write.
+        """
         self._port.push(item)
         if self._port.log_io is not None:
             self._port.log_io.retry()
@@ -638,7 +662,7 @@ class SnapshotManager:
         return (self.policy.enabled or bool(self._serving)) and not self._port.fenced.value
 
     async def _verify_current(self, inventory: Inventory) -> None:
-        """Verify the log's current snapshot if it is up to date, since no new one is then taken."""
+        """Verify the latest snapshot if it includes every applied entry, since no new one is then taken."""
         recorded = inventory.recorded
         if recorded and recorded in inventory.valid and index_of(recorded) >= self._applier.applied:
             fault = await inventory.archive.find_fault(recorded, thorough=True)
@@ -737,7 +761,7 @@ class SnapshotManager:
             self._host.reset()
 
     def on_scanned(self, *, is_complete: bool) -> None:
-        """Note that a restore has listed the store. An incomplete listing is repeated later."""
+        """Note that a restore has listed the snapshot store. An incomplete listing is repeated later."""
         self._needs_scan = not is_complete
 
     def on_restored(

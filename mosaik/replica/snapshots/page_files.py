@@ -1,4 +1,6 @@
-"""`PageFiles`: the file for a group's rows and idempotency keys, and the checkpoints that speed up a start.
+"""The *page file*, which keeps a group's rows and idempotency keys on disk, and its *checkpoints*.
+
+A checkpoint is a local snapshot that refers to the pages in that file, and makes a restart faster.
 
 Theory of operation
 -------------------
@@ -70,7 +72,10 @@ _POLL: Final = 0.1
 
 
 class _Header(msgspec.Struct):
-    """A checkpoint's chunk before the machine's chunks. It also tells a checkpoint from a snapshot."""
+    """The chunk of a checkpoint that precedes the machine's chunks, and describes the checkpoint.
+
+    An ordinary snapshot has no such chunk, so it also tells the two apart.
+    """
 
     format: int
     store: bytes
@@ -82,7 +87,11 @@ class _Header(msgspec.Struct):
 async def choose_directory(
     port: CorePort, data_dir: Path | None, opened: OpenedLog, *, wants_rows: bool
 ) -> Path | None:
-    """Return the directory for a group's pages. If they stay in memory, delete it and return None."""
+    """Return the directory for a group's page file, or None if its rows and keys must stay in memory.
+
+    They stay in memory if the node has no data directory, or the log is not durable. In the second case, any
+    old directory is deleted.
+    """
     if opened.volatile and wants_rows:
         log.warning("%s: the rows stay in memory, because the log is not durable", port.name)
     elif data_dir is None and wants_rows:
@@ -96,10 +105,10 @@ async def choose_directory(
 
 
 class PageFiles:
-    """Manages one group's page file and its checkpoints, in directories below ``root``.
+    """Manages the file that holds one group's rows and idempotency keys, and that file's checkpoints.
 
-    The caller must already have added the group to ``budget``. ``reopen`` is called with a failure
-    of storage, to have the store reopened.
+    Both are in a directory below ``root``. The caller must already have added the group to ``budget``.
+    ``reopen`` is called with a failure of storage, to have the store reopened.
 
     Attributes:
         file: The page file in use, which need not exist yet.
@@ -149,7 +158,7 @@ class PageFiles:
 
     @property
     def is_used(self) -> bool:
-        """False while the group has too few keys to need a directory."""
+        """False while the group's rows are in memory, and it has too few idempotency keys to need a file."""
         return self.has_rows or self.file.exists or self._is_inherited
 
     # -- directories --------------------------------------------------------------------------------
@@ -178,7 +187,7 @@ class PageFiles:
         await run_io(self._root, partial(shutil.rmtree, directory, ignore_errors=True))
 
     def renew(self) -> None:
-        """Begin an empty directory, because the machine is about to be reset or restored."""
+        """Switch to a new, empty page file, because the machine is about to be reset or restored."""
         if self.is_used:
             self._has_garbage = True
             self._start_job()
@@ -197,14 +206,14 @@ class PageFiles:
         self.rebuild(error)
 
     def rebuild(self, reason: StorageError) -> None:
-        """Discard the file, and have the machine restored into a new one."""
+        """Discard the page file, and have the machine's state restored into a new one."""
         self._applier.readable_from = max(self._applier.readable_from, self._applier.applied)
         self._host.suspend()
         self.renew()
         self._reopen(reason)
 
     async def delete_unused(self) -> None:
-        """Delete all directories but the one in use, or raise `OSError`."""
+        """Delete the directories of all page files but the one in use, or raise `OSError`."""
         while self._has_garbage and self._job is not None:
             await asyncio.wait([self._job], timeout=_POLL)  # The job may go on with checkpoints.
         for directory in await self._directories():
@@ -214,7 +223,11 @@ class PageFiles:
                     await run_io(self._root, directory.rmdir)
 
     async def close(self, *, delete: bool) -> None:
-        """Finish the checkpoint that is being written. The machine's rows stay readable."""
+        """Stop using the page file, after any checkpoint that is being written has finished.
+
+        The machine's rows stay readable. The files are deleted if ``delete`` is set or the page file is
+        corrupt.
+        """
         self._snapshots.page_files = None
         if self._job is not None:
             await asyncio.wait([self._job])
@@ -228,7 +241,7 @@ class PageFiles:
     # -- starting -----------------------------------------------------------------------------------
 
     async def open(self, opened: OpenedLog) -> None:
-        """Find a checkpoint from which the log continues, or delete what the last run has left."""
+        """At the start, look for a checkpoint that fits the log. If there is none, delete the old files."""
         directories: list[Path] = []
         try:
             if len(directories := await self._directories()) == 1:
@@ -242,7 +255,10 @@ class PageFiles:
             await self._discard()
 
     async def read_sessions(self, opened: OpenedLog) -> ResumePoint | None:
-        """Return the checkpoint without the machine's state, if there is one. Call it after `open`."""
+        """Return the checkpoint's log position and client sessions, or None if there is no checkpoint.
+
+        The machine's state is not restored. Call this after `open`.
+        """
         return await self._read(opened, None)
 
     async def start(self, opened: OpenedLog) -> None:
@@ -322,7 +338,7 @@ class PageFiles:
     # -- checkpoints --------------------------------------------------------------------------------
 
     def on_applied(self) -> None:
-        """Take a checkpoint if a start would have to apply too much of the log."""
+        """Take a checkpoint if a restart would otherwise have to replay too much of the log."""
         if not self.is_used:
             return
         self._budget.update(self._applier.sessions.store, self._applier.sessions.keys.result_bytes)
@@ -343,7 +359,10 @@ class PageFiles:
         return has_many_keys and snapshots.policy.enabled and self._host.machine.supports_snapshots
 
     def want_checkpoint(self) -> None:
-        """Take a checkpoint soon, in the background. If none is worthwhile, delete the last one."""
+        """Take a checkpoint soon, in the background.
+
+        If a checkpoint would no longer speed up a restart enough, delete the last one instead.
+        """
         self._is_wanted = self._checkpoint is not None or self._is_worthwhile()
         if self.has_rows:
             self._start_job()
@@ -352,7 +371,7 @@ class PageFiles:
 
     @property
     def needs_job(self) -> bool:
-        """True if the `SnapshotManager` should run `take_checkpoint`."""
+        """True if a checkpoint is due that `SnapshotManager` must run, so that it overlaps no snapshot."""
         return self._is_wanted and not self.has_rows
 
     def _start_job(self) -> None:
@@ -376,7 +395,7 @@ class PageFiles:
                     await self._delete(directory)
 
     async def take_checkpoint(self) -> None:
-        """Replace the checkpoint. A failure only makes the next start slower, and is logged."""
+        """Replace the checkpoint with a new one. A failure is logged, and only slows the next start."""
         self._is_wanted, file = False, self.file
         try:
             await (self._take() if self._is_worthwhile() else self._replace(file, None, []))

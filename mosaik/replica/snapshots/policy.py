@@ -74,7 +74,7 @@ class SnapshotPolicy:
                 raise ConfigError("a snapshot policy takes url or store, but not both")
 
     def with_default_url(self, url: str | None) -> Self:
-        """Return this policy with `url` as its store, unless it names one."""
+        """Return a copy that keeps its snapshots at `url`, or this policy if it already names a store."""
         return replace(self, url=url) if self.url is None and self.store is None else self
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""Saving the applied state of a member that ends while its log no longer holds it.
+"""Saves the state of a member that is stopping, if its log has lost entries that were already applied.
 
 The state may be the last copy of acknowledged commands. It is saved twice:
 
@@ -47,7 +47,11 @@ def _has_state(applier: Applier) -> bool:
 
 
 def needs_rescue(cause: BaseException | None, applier: Applier, log: GroupLog[Any]) -> bool:
-    """Return True if the machine has a complete state that must be saved, because the log may lack it."""
+    """Return True if a stopping member must save its state, because its log may lack applied entries.
+
+    ``cause`` is the error that ended the group, or None. The result is False if the machine has no complete
+    state.
+    """
     if not _has_state(applier):
         return False
     if cause is None:  # The node was stopped while it waited for a member that has the entries.
@@ -68,7 +72,10 @@ async def rescue_state(
     data_dir: Path | None,
     key_floor: int,
 ) -> str:
-    """Save the state of a stopped applier, and return a sentence that says where, or why not."""
+    """Save a stopped member's state as a snapshot and as a backup, because its log may have lost entries.
+
+    Return a sentence for the operator that says where the state was saved, or why it was not.
+    """
     state = f"The state up to index {applier.applied}"
     if archive is None or not applier.machine.supports_snapshots:
         return f"{state} was NOT saved, because {why_no_snapshots(applier.machine)}"
@@ -99,7 +106,11 @@ async def rescue_state(
 async def save_as_precaution(
     name: str, applier: Applier, log: GroupLog[Any], archive: SnapshotArchive | None
 ) -> None:
-    """Save the state of a stopped applier as a snapshot, if the group takes any, and log the outcome."""
+    """Save a stopped member's state as a snapshot, because its database server does not answer.
+
+    A failover of that server might lose entries. The outcome is logged. Nothing is saved if the group takes
+    no snapshots.
+    """
     if archive is None or not (applier.machine.supports_snapshots and _has_state(applier)):
         return
     state = f"{name}: the store is unavailable, and the state up to index {applier.applied}"

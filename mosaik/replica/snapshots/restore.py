@@ -77,9 +77,9 @@ class Restorer:
         self.fetch_from_peer: Callable[[SnapshotRef], Awaitable[bool]] | None = None
 
     async def restore(self, inventory: Inventory | None) -> bool:
-        """Restore the machine to a state at or after the pruned index. An error ends the group.
+        """Restore the machine from a snapshot that covers all pruned entries. An error ends the group.
 
-        Return False if no snapshot can be used but the log is whole, so that it can be applied from
+        Return False if no snapshot can be used but the log was never pruned, so that it can be applied from
         its start. ``inventory`` is None if there is no snapshot store.
         """
         if inventory is None or not self._machine.supports_snapshots:
@@ -118,7 +118,7 @@ class Restorer:
             )
 
     async def _wait_for_store(self, inventory: Inventory, error: Exception, retries: int) -> None:
-        """Pause before the store is read again. If its error lasts, ask the peers for a snapshot."""
+        """Pause before reading the failing snapshot store again. If it keeps failing, ask the peers."""
         pause = _READ_PAUSES[min(retries, len(_READ_PAUSES)) - 1]
         log.error("%s: the snapshot store failed: %s; retrying in %g s", self._name, error, pause)
         self._port.activity.counters.snapshot_failures += 1
@@ -130,7 +130,9 @@ class Restorer:
     async def _restore_locally(
         self, inventory: Inventory, read_errors: list[Exception]
     ) -> InvalidSnapshot | SnapshotUnavailable | None:
-        """Restore the newest valid snapshot and return None, or return why the one that the log names failed.
+        """Restore the newest usable local snapshot, and return None.
+
+        If none is usable, return the error of the snapshot from which the log should restart.
 
         A store reports a missing file and an outage alike. Only its listing tells them apart, so
         the errors of the listing and of the listed files are added to ``read_errors``. Those errors
@@ -180,7 +182,7 @@ class Restorer:
         return None
 
     async def _fetch(self, inventory: Inventory, recorded: SnapshotRef | None) -> bool:
-        """Wait until a peer's snapshot has replaced the one that the log names. Return False if none does."""
+        """Wait until a peer's snapshot has replaced the unusable local one. Return False if none does."""
         if recorded is None or self.fetch_from_peer is None:
             return False
         fetching = asyncio.ensure_future(self.fetch_from_peer(recorded))

@@ -49,10 +49,11 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 
 class ResumePoint(NamedTuple):
-    """What the applier would know if it had applied the log up to the machine's last command.
+    """The position and bookkeeping from which applying continues, for a state that is already loaded.
 
-    ``last`` is that command's entry, or the snapshot's last entry if no command lies between them.
-    ``size`` is the bytes of the entries between the recorded snapshot and it.
+    ``last`` is the entry of the machine's last command, or the snapshot's last entry if no command lies
+    between them. ``metadata`` and ``sessions`` are as of that entry. ``size`` is the bytes of the entries
+    between the log's snapshot and that entry.
     """
 
     last: LogId
@@ -62,12 +63,15 @@ class ResumePoint(NamedTuple):
 
 
 def may_be_durable(machine: AnyMachine) -> bool:
-    """Return True if the machine overrides `StateMachine.last_applied`."""
+    """Return True if the machine may store its own state on disk: it overrides ``last_applied``."""
     return type(machine).last_applied is not AnyMachine.last_applied
 
 
 def read_last_applied(machine: AnyMachine) -> LogId | None:
-    """Return the machine's last command, or None. Raise `ApplyError` if the machine fails."""
+    """Return the log position of the last command in the machine's own durable state, or None.
+
+    Raise `ApplyError` if the machine's ``last_applied()`` fails.
+    """
     try:
         reported = machine.last_applied()
         last = msgspec.convert(None if reported is None else list(reported), LogId | None)
@@ -90,10 +94,10 @@ async def find_resume_point(
     store: PageStore,
     checkpoint: ResumePoint | None,
 ) -> ResumePoint | str:
-    """Return the point at which a machine resumes after ``last``, or the reason why it cannot.
+    """Return how to continue a machine whose own durable state ends at ``last``, or why that fails.
 
-    The pages of idempotency keys go to ``store``. If there is a ``checkpoint``, it is used instead
-    of the snapshot that the log names.
+    The client sessions are rebuilt from the log's snapshot and the entries after it. If there is a
+    ``checkpoint``, it is used instead of that snapshot. The pages of idempotency keys go to ``store``.
     """
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
     if recovered.last_id.index < last.index <= recovered.suspect:
@@ -150,7 +154,7 @@ async def _require_in_log(machine: AnyMachine, last: LogId, opened: OpenedLog) -
 
 
 async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
-    """Return True if one of the entries from ``first`` to ``last`` may have reached the machine."""
+    """Return True if any log entry from ``first`` to ``last`` may have changed the machine's state."""
     metadata = SnapshotMetadata()
     while first <= last:
         entries = await opened.call(
@@ -182,7 +186,10 @@ class _Scan:
         self.size = base.size
 
     def advance(self, group_log: GroupLog[Any], last: int) -> None:
-        """Read some more entries, up to ``last``. Call it on the store's thread."""
+        """Add the next batch of log entries, up to index ``last``, to the sessions and the metadata.
+
+        Call this on the store's thread.
+        """
         entries = group_log.get_range(self.index + 1, last, limit=READ_BYTES)
         for entry in entries:
             self.size += len(entry.sealed)

@@ -60,7 +60,7 @@ _SERIES_GAP: Final = 2 * _MAX_BACKOFF
 
 
 class SnapshotTransfers:
-    """The download in progress and the uploads of one group on this node."""
+    """Downloads a snapshot from a peer when this member needs one, and serves its own to the peers."""
 
     def __init__(self, port: CorePort, manager: SnapshotManager) -> None:
         self._port = port
@@ -87,13 +87,16 @@ class SnapshotTransfers:
 
     @property
     def outdated_downloads(self) -> int:
-        """How many completed downloads in a row were followed by another; 0 once the node has caught up."""
+        """How many snapshots in a row this node has downloaded, only to need another; 0 once caught up."""
         if self.download is not None:
             return self._completed
         return max(0, self._completed - 1) if self._is_recovering else 0
 
     def on_offer(self, peer: bytes, snapshot: SnapshotRef) -> None:
-        """Start to download a peer's snapshot, unless a download is in progress or paused."""
+        """Start to download a snapshot that a peer has offered, if this node needs it.
+
+        The offer is ignored during another download, and for a short time after one.
+        """
         view = self._port.view
         if self.download is not None:
             self.download.offered_by = peer
@@ -133,7 +136,7 @@ class SnapshotTransfers:
         return view.commit_index == commit_index_at_start < index_of(snapshot)
 
     def on_message(self, bond: Bond, message: SnapshotMessage) -> None:
-        """Handle a peer's message. Raise `ProtocolViolation` if it is out of bounds."""
+        """Handle a peer's message about a snapshot. Raise `ProtocolViolation` for an invalid byte range."""
         match message:
             case SnapshotRequest() if self._port.fenced.value:
                 bond.send(SnapshotRefused(message.token, retry=False))
@@ -206,10 +209,10 @@ class SnapshotTransfers:
             self._task.cancel()
 
     async def _replace(self, lost: SnapshotRef) -> bool:
-        """Download a replacement for the lost snapshot that the log names; see `Restorer.fetch_from_peer`.
+        """Download a replacement for this node's lost snapshot, and return True on success.
 
-        Give up at once if there is no other member, and otherwise after `SEARCH_TIMEOUT` in which no
-        download has come further than the earlier ones.
+        Give up at once if there is no other member, and otherwise after `SEARCH_TIMEOUT` in which no download
+        has come further than the earlier ones. See `Restorer.fetch_from_peer`.
         """
         view, inventory = self._port.view, self._manager.require_inventory()
         if view is None or len(view.configuration.members) < 2:

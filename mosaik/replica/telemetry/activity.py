@@ -178,9 +178,10 @@ class IndexTimer:
             self._started.append((index, time.monotonic()))
 
     def hold(self, index: int) -> None:
-        """Note that the work on the batches up to ``index`` is done, although they may still have to wait.
+        """Record how long the batches up to ``index`` took to be stored, although they are not finished.
 
-        A read lease can delay the commit of entries that a quorum has already stored.
+        A read lease, which lets a member serve queries without asking the others, can delay the commit of
+        entries that a quorum has already stored. ``latest_work`` leaves that delay out.
         """
         for last, started_at in self._started:
             if self._held < last <= index:
@@ -237,12 +238,10 @@ class CommandCounts:
         outcomes: Sequence[tuple[str, str] | None],
         packed: dict[int, list[str]],
     ) -> None:
-        """Count applied commands from each one's name and outcome.
+        """Count applied commands, given each one's name and outcome. The first is at log index ``first``.
 
-        None stands for an entry without a command.
-
-        A *pack* is an entry with several commands. ``packed`` maps each pack's position to the
-        names of its commands that succeeded.
+        None in ``outcomes`` stands for an entry without a command. ``packed`` is for entries that hold
+        several commands. It maps such an entry's position to the names of its commands that succeeded.
         """
         start = self._advance(first, times_ms, len(outcomes))
         for (name, outcome), number in Counter(filter(None, outcomes[start:])).items():
@@ -253,7 +252,10 @@ class CommandCounts:
                     self._count(name, "succeeded", number)
 
     def _advance(self, first: int, times_ms: list[int], count: int) -> int:
-        """Note that these entries are now counted. Return how many of them had been counted before."""
+        """Mark ``count`` entries from index ``first`` on as counted. Return how many already were.
+
+        An entry may be applied again, as after a restore, and must not count twice.
+        """
         start = 0
         if (times_ms[0], first) <= self._last:
             start = bisect_right(
@@ -312,7 +314,10 @@ class Activity:
         log.log(level, "%s: %s%s", self._subject, text, detail, extra=extra)
 
     def remember(self, kind: str, message: str, level: int = logging.INFO) -> None:
-        """Add an event to the timeline only. The caller logs it, with the text of its error."""
+        """Add an event to the group's list of recent events, without logging it.
+
+        The caller logs the event itself, together with the text of its error.
+        """
         sequence = self.events[-1].sequence + 1 if self.events else 1
         if kind == "snapshot_taken":
             # Keep only the newest. A busy group's snapshots would push its elections out.

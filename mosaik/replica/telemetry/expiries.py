@@ -1,8 +1,9 @@
-"""The end dates that a member watches: of tickets, of its clients' credentials and of certificates.
+"""Tracks when members' tickets, clients' credentials and certificates expire, to warn in time.
 
-Lifetimes range from minutes to years, so a warning begins at a share of the lifetime. That share is below
-the third at which renewal is customary. Where the start is not stated, the lifetime counts from when this
-node first saw the end date. All times are seconds since 1970.
+A *ticket* is the credential that allows a node to join a group. Lifetimes range from minutes to years, so a
+warning begins at a share of the lifetime. That share is below the third at which renewal is customary. Where
+the start is not stated, the lifetime counts from when this node first saw the end date. All times are seconds
+since 1970.
 """
 
 import time
@@ -59,13 +60,16 @@ class ExpiryReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def expiry(kind: str, name: str, start: float, end: float) -> ExpiryReport:
-    """Return the report of something that is valid from ``start`` to ``end``."""
+    """Return the `ExpiryReport` for a ticket, credential or certificate, with the time to start warning.
+
+    ``start`` and ``end`` are the limits of its validity, in seconds since 1970.
+    """
     notice = min(max(0.0, end - start) * _WARNING_SHARE, _LONGEST_WARNING)
     return ExpiryReport(kind=kind, name=name, expires_at=end, warns_at=end - notice)
 
 
 class CertificateStatus(NamedTuple):
-    """The certificates that the etcd port uses, and whether it has refused newer files."""
+    """When the TLS certificates of the etcd-compatible port expire, and whether newer files were invalid."""
 
     expiries: tuple[ExpiryReport, ...] = ()
     has_bad_files: bool = False
@@ -74,7 +78,7 @@ class CertificateStatus(NamedTuple):
 class Expiries:
     """Tracks when the tickets, credentials and certificates that one group depends on expire.
 
-    The etcd front replaces the function ``certificates`` if it serves the group.
+    If the etcd-compatible server serves the group, it replaces the function ``certificates``.
     """
 
     def __init__(self) -> None:
@@ -140,7 +144,7 @@ class Expiries:
     def ticket(
         self, validators: Sequence[TicketValidator], entry: PeerEntry, now: float
     ) -> ExpiryReport | None:
-        """Return when a peer's tickets stop or have stopped admitting it; None if they have no end."""
+        """Return when a peer's tickets expire or have expired, or None if no end date is known."""
         tickets, found, holds_until = self._tickets.get(entry.peer, ((), None, -inf))
         if tickets != entry.tickets or now >= holds_until:
             found = self._validate(validators, entry, now) or (

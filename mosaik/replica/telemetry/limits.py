@@ -26,7 +26,7 @@ class LimitReport(msgspec.Struct, frozen=True):
 
 
 class NodeLimits:
-    """The limits of the node as a whole.
+    """Measures how much is used of the limits that apply to a whole node, and not to one group.
 
     Attributes:
         sources: The functions that measure them, by the name of the part of the node that enforces them.
@@ -38,7 +38,7 @@ class NodeLimits:
         self._measured_at = -inf
 
     def reports(self) -> tuple[LimitReport, ...]:
-        """Return a recent measurement."""
+        """Return the usage of each of the node's limits. A measurement is reused for up to a second."""
         if (now := time.monotonic()) >= self._measured_at + _MAX_AGE:
             self._reports = tuple(each for source in self.sources.values() for each in source())
             self._measured_at = now

@@ -1,4 +1,4 @@
-"""The header of an open log's committed part, for a backup file or a base."""
+"""Builds the header that describes the committed part of a running member's log in a backup."""
 
 from msgspec.structs import replace
 
@@ -27,7 +27,7 @@ def read_applied_header(
 
 
 def pruned_meanwhile() -> StorageUnavailable:
-    """Return the error for a backup that was too slow for its pin."""
+    """Return the error for a backup that was too slow: the log deleted entries before they were read."""
     return StorageUnavailable(
         "cannot back up: the log was pruned before the backup had read it; try again, with a "
         "faster target or at a time with fewer writes"

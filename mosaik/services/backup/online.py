@@ -4,9 +4,10 @@ A backup holds the log up to an applied index that covers the commit index at it
 changes, so it can be read in slices on the store's thread, between the node's writes, and still be
 consistent.
 
-If the node has a snapshot, the backup holds the newest one and the entries after it. A backup with
-history starts at the oldest one instead, or at the first entry. The snapshot and the entries are pinned
-while they are read. A pin holds back only a bounded amount of log, so a very slow backup fails.
+If the node has a snapshot, the backup holds the newest one and the entries after it. A backup with history
+starts at the oldest one instead, or at the first entry. The snapshot and the entries are *pinned*, which
+means protected from deletion, while they are read. A pin keeps only a bounded amount of log, so a very slow
+backup fails.
 
 Several groups are read one after the other, so that only one log is pinned at a time.
 """
@@ -105,7 +106,11 @@ async def _encode(
 async def _encode_log(
     encoder: BackupEncoder, running: RunningGroup, history: bool
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the frames of the committed log, or of the whole log if the cluster is lost."""
+    """Yield one group's committed log as the frames of a backup file.
+
+    If a majority has lost its in-memory log, no leader can say what is committed. The whole log is then
+    included.
+    """
     _require_readable(running)
     if running.view is not None and running.view.lost:  # No leader can confirm the commit index.
         committed = running.view.last_index

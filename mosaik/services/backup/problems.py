@@ -1,4 +1,4 @@
-"""The problems of a continuous backup. The `Shipper` decides which of them it has."""
+"""The status messages for the problems of a continuous backup. The `Shipper` decides which of them apply."""
 
 from typing import Final
 
@@ -68,6 +68,6 @@ BACKUP_PROBLEMS: Final = {
 
 
 def backup_problems(running: RunningGroup) -> dict[str, dict[str, object]]:
-    """Return the values for the text of each problem that this member's backup has, by its code."""
+    """Return this member's backup problems: for each problem's code, the values for its message."""
     shipper = shipper_of(running)
     return shipper.problems() if shipper is not None else {}

@@ -1,4 +1,7 @@
-"""Building and finding a group's `Shipper`. A group without a continuous backup never imports its code."""
+"""Builds and finds a group's `Shipper`, the service that uploads its log to the continuous backup.
+
+A group without a continuous backup never imports the shipper's code.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,10 @@ def shipper_of(running: RunningGroup) -> Shipper | None:
 
 
 def describe_backup(running: RunningGroup) -> BackupStatus:
-    """Return what this member tells a peer about its backup. Without one, it has nothing to erase."""
+    """Return what this member tells a peer about its backup: how far it reaches, and what was erased.
+
+    A member without a backup has nothing to erase, so it reports the latest purge of deleted data as done.
+    """
     if (shipper := shipper_of(running)) is None:
         return BackupStatus(erased_index=running.host.applier.sessions.purge.backups_index)
     return shipper.describe_to_peer()

@@ -61,7 +61,7 @@ async def remove(running: RunningGroup, peer: bytes) -> None:
 async def transfer(
     running: RunningGroup, peer: bytes | None, *, is_from_task: bool = False
 ) -> None:
-    """Transfer leadership to ``peer``, or to a voter of the core's choice."""
+    """Transfer leadership to ``peer``, or to the best voter if ``peer`` is None."""
     drain = running.task_drain
 
     def request(token: int) -> TransferLeadership:
@@ -74,14 +74,17 @@ async def transfer(
 
 
 async def upgrade(running: RunningGroup) -> int:
-    """Put the newest machine version and schema that every member runs in force. Return the version."""
+    """Switch the group to the newest machine version and schema that all members run. Return the version."""
     version = await _record_upgrade(running)
     await _complete_schema_work(running)
     return version
 
 
 async def _complete_schema_work(running: RunningGroup) -> None:
-    """Wait until the indexes are built and the retired values are deleted. Retry once what has stopped."""
+    """Wait until a new schema's indexes are built, and the values that it no longer has are deleted.
+
+    If that background work has stopped on an error, retry it once, and then raise `VersionNotInForce`.
+    """
     state, has_retried = running.state, False
     try:
         while (work := _schema_work(running)) or running.host.applier.is_suspended:
@@ -184,8 +187,9 @@ async def _request_change(
 async def reconfigure(running: RunningGroup, changes: Mapping[str, Any]) -> ConsensusConfig:
     """Change the settings, and return them once they are committed and applied on this node.
 
-    The leader does not reply to a change; see `mosaik.consensus.membership.reconfigure`. So each round
-    reads the committed settings as a strong query would, and requests a compare-and-swap if they differ.
+    The leader does not reply to a change; see `mosaik.consensus.membership.reconfigure`. So this function
+    repeatedly makes a linearizable read of the settings, and requests a compare-and-swap as long as they
+    differ.
     """
     for name in changes:
         if name not in SETTINGS:
@@ -265,6 +269,6 @@ def _require_reversible(wanted: ConsensusConfig, known: tuple[ConsensusConfig, .
 
 
 def _heartbeat_margin(config: ConsensusConfig) -> float:
-    """Return the seconds by which a heartbeat may be late before its bond can end."""
+    """Return the seconds by which a heartbeat may be late before two members can disconnect."""
     shortest = config.heartbeat_interval - config.heartbeat_jitter
     return shortest * config.max_missed_heartbeats - config.heartbeat_interval

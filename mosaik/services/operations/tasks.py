@@ -20,14 +20,14 @@ _MAX_TEXT: Final = 1024
 
 
 def _check_id(id: object) -> str:
-    """Return what may be the id of a task, or raise `ConfigError`."""
+    """Return ``id`` if it has the form of a task's id, or raise `ConfigError`."""
     if not isinstance(id, str) or len(id) > _MAX_ID or not id.isascii():
         raise ConfigError(f"id must be a str as `mosaik task list` shows it, not {id!r:.100}")
     return str.__str__(id)
 
 
 def check_function(function: object) -> str:
-    """Return what may be the name of a task, or raise `ConfigError`."""
+    """Return ``function`` if it has the form of a task function's name, or raise `ConfigError`."""
     if not isinstance(function, str) or len(function) > _MAX_TEXT or not function.isidentifier():
         raise ConfigError(f"function must be a task's name as a str, not {function!r:.100}")
     return str.__str__(function)
@@ -64,7 +64,7 @@ def check_retry(wanted: TaskFilter) -> TaskFilter:
 
 
 def _require_choice(wanted: TaskFilter, verb: str) -> None:
-    """Refuse a filter that selects all tasks, which an id that is None by mistake would do."""
+    """Raise `ConfigError` for a filter that selects all tasks, as it would if an id were None by mistake."""
     if wanted.id is None and wanted.function is None and wanted.state is None:
         raise ConfigError(
             f'say which tasks to {verb}: pass id=, function= or state=, as in {verb}(state="failed")'
@@ -72,26 +72,29 @@ def _require_choice(wanted: TaskFilter, verb: str) -> None:
 
 
 def task_health(running: RunningGroup) -> TaskHealth | None:
-    """Sum up the applied tasks. Return None if the machine uses none, or its state is not at hand."""
+    """Return a summary of the tasks in this member's state, for the status.
+
+    Return None if the machine uses no tasks, or if its state cannot be read now.
+    """
     tasks = _applied_tasks(running) if running.host.applier.is_readable else None
     return None if tasks is None else tasks.health()
 
 
 async def list_tasks(running: RunningGroup, limit: int, wanted: TaskFilter) -> list[TaskReport]:
-    """Return the first tasks in the order of enqueueing, as a strong query would."""
+    """Return up to ``limit`` matching tasks in the order of enqueueing. The read is linearizable."""
     check_limit(limit)
     tasks = await _current_tasks(running)
     return await tasks.reports(check_filter(wanted), limit)
 
 
 async def retry_tasks(running: RunningGroup, wanted: TaskFilter) -> int:
-    """Retry the failed tasks that match by now. Return their number."""
+    """Retry the failed tasks that currently match ``wanted``. Return their number."""
     tasks = await _current_tasks(running)
     return await _execute(running, await tasks.retries(check_retry(wanted)))
 
 
 async def cancel_tasks(running: RunningGroup, wanted: TaskFilter) -> int:
-    """Cancel the tasks that match by now. Return their number."""
+    """Cancel the tasks that currently match ``wanted``. Return their number."""
     tasks = await _current_tasks(running)
     return await _execute(running, await tasks.cancellations(check_cancel(wanted)))
 
@@ -103,7 +106,10 @@ async def pause_tasks(running: RunningGroup, function: str, *, is_paused: bool) 
 
 
 async def release_tasks(running: RunningGroup) -> bool:
-    """End the hold after a restore. Return False if there was none."""
+    """Let tasks run again in a restored group, where they wait because they may have run before.
+
+    Return False if they were not waiting for that.
+    """
     tasks = await _current_tasks(running)
     return bool(await _execute(running, tasks.release()))
 

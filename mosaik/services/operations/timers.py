@@ -1,4 +1,4 @@
-"""An operator's access to the timers of a `Machine`. It runs no code of the application."""
+"""An operator's access to a `Machine`'s timers (scheduled commands). It runs no code of the application."""
 
 from itertools import islice
 from typing import Final
@@ -17,7 +17,8 @@ class TimerReport(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         key: The key that was passed to `Machine.schedule`.
-        due_ms: The log time from which it may fire, in milliseconds since 1970.
+        due_ms: The time from which it may fire, by the clock that timestamps the log's entries, in
+            milliseconds since 1970.
         command: The name of its command.
         failures: The number of attempts that have failed.
         error: The class of the exception in the last of them, or an empty string.
@@ -38,14 +39,14 @@ def check_limit(limit: object) -> int:
 
 
 async def catch_up(running: RunningGroup) -> None:
-    """Return when the state can be read as by a strong query."""
+    """Wait until this member has applied all that is committed now, so that a local read is linearizable."""
     await running.requests.catch_up()
     while not running.host.applier.is_readable:  # A restore may have begun since.
         await running.requests.catch_up()
 
 
 async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
-    """Return the first timers in firing order, as a strong query would."""
+    """Return up to ``limit`` timers in firing order. The read is linearizable."""
     schedule = running.host.kind.schedule()
     check_limit(limit)
     await catch_up(running)
@@ -53,19 +54,22 @@ async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
 
 
 async def cancel_timer(running: RunningGroup, key: str) -> bool:
-    """Remove a timer through the log. Return False if there was none."""
+    """Execute a command that removes the timer ``key``. Return False if there was no such timer."""
     command = running.host.kind.schedule().cancellation(key)
     applied = await running.requests.execute_in_session(command, None, None)
     return bool(applied.result)
 
 
 async def retry_timer(running: RunningGroup, key: str) -> bool:
-    """Make a failed timer due through the log. Return False if there was none."""
+    """Execute a command that makes the failed timer ``key`` fire again. Return False if there was none."""
     command = running.host.kind.schedule().retry(key)
     applied = await running.requests.execute_in_session(command, None, None)
     return bool(applied.result)
 
 
 def list_sweeps(running: RunningGroup) -> list[SweepReport]:
-    """Return the work on all rows as this node has applied it, or none while it restores a snapshot."""
+    """Return the progress of the background jobs that visit all rows, such as index builds.
+
+    It is as of this node's applied state. The list is empty while the node restores a snapshot.
+    """
     return [] if running.host.applier.is_suspended else running.host.leader.sweeps()

@@ -1,4 +1,4 @@
-"""The purge, which erases from every member what has left the state.
+"""The purge, which erases data that was deleted from the state from the files of every member.
 
 Theory of operation
 -------------------
@@ -9,8 +9,8 @@ it. Nothing depends on the caller after that entry.
 
 The members take *turns*, which they claim through the log. In its turn, a member
 
-1. ships what a continuous backup lacks, or else stops holding it. Then it takes ``keep`` snapshots and
-   reads each back, so that the usual rules prune the log and delete the others;
+1. ships what a continuous backup lacks, or else stops keeping it. Then it takes ``keep`` snapshots and reads
+each back, so that the usual rules prune the log and delete the others;
 2. restores its page file from a snapshot, if it has one. That drops the checkpoint, the free pages with old
    rows and results, and the keys that separate pages of rows;
 3. has its store rewritten;
@@ -20,11 +20,11 @@ The members take *turns*, which they claim through the log. In its turn, a membe
 Each step is safe at any time and may be repeated, so a member keeps no state of its own. After a crash it
 starts over. Turns only protect availability: that of an absent member is taken over without fencing.
 
-A removal erases no file. So each configuration entry adds the durable replicas that it removes to the
-*former members* of the `PurgeState`, for which every purge waits. The consensus core knows nothing of that,
-and nothing delays a removal. The entry of a forced cluster lists the old members in the same way. A node is
-taken off the list when it joins again, or by a `Forget` step. An operator logs that, and so does the leader
-for a member that has left and says in its goodbye that it has erased its files.
+A removal erases no file. So each configuration entry adds the durable replicas that it removes to the *former
+members* of the `PurgeState`, for which every purge waits. The consensus core knows nothing of that, and
+nothing delays a removal. The entry of a forced cluster lists the old members in the same way. A node is taken
+off the list when it joins again, or by a `Forget` step. An operator logs that, and so does the leader for a
+member that has left and says in its shutdown notice that it has erased its files.
 
 `member` does that work, and `progress` begins a purge and reports on it.
 `backups` adds the continuous backup.

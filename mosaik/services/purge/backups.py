@@ -1,4 +1,4 @@
-"""How far a purge has reached the continuous backup, as every member sees it.
+"""How far a purge, which erases deleted data from all files, has come in each member's continuous backup.
 
 One URL may lead to another directory on each host. So one member's listing proves nothing about the others,
 and a purge that includes the backups is done only once each member has said so of its own.
@@ -20,7 +20,11 @@ from mosaik.services.purge.member import purger_of
 async def report_backup(
     running: RunningGroup, view: View, finished: Iterable[bytes]
 ) -> BackupPurgeReport | None:
-    """Report the latest purge, given the members that have ``finished`` their turns."""
+    """Report how far the latest purge has come in the backup, or return None if there is nothing to report.
+
+    ``finished`` are the members that have erased their own files. If the purge includes the backups, each of
+    them must also confirm that for the backup that it sees.
+    """
     state, shipper = purger_of(running).state, shipper_of(running)
     if not state.index:
         return None
@@ -39,7 +43,7 @@ async def report_backup(
 
 
 def _known_problems(running: RunningGroup, view: View) -> tuple[str, ...]:
-    """Return the codes of this member's and the leader's problems. Either can hide the progress."""
+    """Return the codes of this member's and the leader's problems, since either can hold up the purge."""
     own = backup_problems(running)
     reply = running.mesh.statuses.recent(view.leader.peer) if view.leader is not None else None
     return (*own, *(reply.all_problems if reply is not None else ()))

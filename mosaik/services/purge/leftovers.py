@@ -1,4 +1,4 @@
-"""Accounting for every file in a member's data directory after its turn in a purge.
+"""Finds *leftovers*: files in a member's data directory that may still hold deleted data after a purge.
 
 Theory of operation
 -------------------
@@ -6,7 +6,7 @@ No list of leftovers can be complete: moves, rebinds, recoveries and operators a
 So a file is a *leftover* unless one of these rules accounts for it:
 
 1. It is empty, or has one of mosaik's formats that hold no value, such as the manifest or a watermark.
-2. It is a snapshot or a page file of this log, which the turn has just replaced.
+2. It is a snapshot or a page file of this log, which the purge has just replaced.
 3. It has the id of another current group of this node in its name. A rebind retires an id.
 4. It belongs to a store that this process has open, and that holds no stale copy of a log. Such a store is
    rewritten, because its free space may be from a time when it held this group's log.
@@ -59,8 +59,8 @@ class PurgedLog(NamedTuple):
 
     Attributes:
         snapshots: The directory of its snapshot store, if that is a local one.
-        pages: The directory of its page files, if it uses any.
-        copies: The resolved paths of the copies of its store, which the member names anyway.
+        pages: The directory of its page files, which keep rows on disk, if it uses any.
+        copies: The resolved paths of the copies of its store, which the member reports separately.
         backup: The directory of its continuous backup, if that is a local one.
     """
 
@@ -72,7 +72,7 @@ class PurgedLog(NamedTuple):
 
 
 def describe_copy(path: Path) -> str:
-    """Return the text for a file that a recovery or a rescue has set aside."""
+    """Return the advice to the operator for a copy of a store that a recovery or a rescue has set aside."""
     return (
         f"{_shorten(path)} may hold commands that the group lacks; once you are sure that it does not, "
         "delete it"
@@ -80,7 +80,10 @@ def describe_copy(path: Path) -> str:
 
 
 async def find_leftovers(data_dir: Path, own: PurgedLog, others: Sequence[OpenedLog]) -> list[str]:
-    """Return a text with a remedy for each leftover, given the node's other open logs."""
+    """Return a message with a remedy for each leftover file of the purged log ``own``.
+
+    ``others`` are the node's other open logs, whose files are no leftovers.
+    """
     manifest = await run_io(data_dir, Manifest(data_dir).entries)
     group = own.opened.identity.group
     ids = {it.identity.group for it in others} | {bytes.fromhex(it.group) for it in manifest}
@@ -109,7 +112,10 @@ def _not_of_store(store: EngineStore, files: Iterable[Path]) -> list[Path]:
 
 
 def _erase_unless_stale(store: EngineStore, group: bytes, manifest: list[ManifestEntry]) -> bool:
-    """Rewrite the store of other groups. Return False if it has a log that the node does not keep there."""
+    """Rewrite a store that other groups use, so that its free space holds no old data.
+
+    Return False instead if the store has a stale copy of a log, which the node no longer keeps there.
+    """
     current = {it.group for it in manifest if same_location(it.url, store.location)} - {group.hex()}
     if any(each.group.hex() not in current for each in store.logs()):
         return False
@@ -118,7 +124,11 @@ def _erase_unless_stale(store: EngineStore, group: bytes, manifest: list[Manifes
 
 
 class _Search:
-    """The first three rules, for the log ``own`` on a node that also has the groups ``others``."""
+    """A search of the data directory for files that may hold deleted values of the log ``own``.
+
+    It skips files without values, that log's current snapshots and page files, and the files of the groups
+    ``others``. These are the first three rules in the module's docstring.
+    """
 
     def __init__(self, data_dir: Path, own: PurgedLog, others: set[bytes]) -> None:
         identity = own.opened.identity
@@ -135,7 +145,10 @@ class _Search:
         )
 
     def unaccounted(self) -> Iterator[Path]:
-        """Yield the other files with their links resolved, and the directories that cannot be read."""
+        """Yield the files that may hold deleted values, and the directories that cannot be read.
+
+        Symbolic links are resolved.
+        """
         pending, seen = [self._data_dir], set[Path]()
         while pending:
             path = pending.pop()

@@ -1,4 +1,7 @@
-"""Before a purge begins, let running sweeps end, erase what other work can spare, and name the rest."""
+"""Prepares a purge of deleted data, by waiting for *sweeps* (background jobs on all rows) and other work.
+
+Unfinished work may still refer to deleted data. What it no longer needs is erased, and the rest is reported.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -26,7 +29,7 @@ def is_awaited(sweep: SweepReport) -> bool:
 async def wait_for_sweeps(ask: Callable[[], Awaitable[Sequence[SweepReport]]]) -> None:
     """Wait for the sweeps that are running now, for as long as they advance. They may be deleting rows.
 
-    Reports have no keys, so a sweep is followed by its name and its progress. A sweep that starts later has
+    Reports have no ids, so a sweep is recognized by its name and its progress. A sweep that starts later has
     made less progress, so it is not waited for.
     """
     clock = asyncio.get_running_loop().time
@@ -43,7 +46,10 @@ async def wait_for_sweeps(ask: Callable[[], Awaitable[Sequence[SweepReport]]]) -
 def _progress_of(
     sweeps: Sequence[SweepReport], followed: dict[tuple[str, str], int]
 ) -> dict[tuple[str, str], int]:
-    """Return by kind and name the rows that the slowest of the followed sweeps has visited."""
+    """Return how many rows each of the ``followed`` sweeps has visited, by its kind and name.
+
+    ``followed`` is the previous result. If several sweeps have one name, the slowest counts.
+    """
     progress: dict[tuple[str, str], int] = {}
     for sweep in sweeps:
         name = sweep.kind, sweep.name
@@ -53,7 +59,11 @@ def _progress_of(
 
 
 async def prepare_unfinished_work(running: RunningGroup) -> list[str]:
-    """Return a text with a remedy for all work that fails the purge. The member must have caught up."""
+    """Erase the data that pending timers, tasks and sweeps no longer need, and describe what must stay.
+
+    Return a message with a remedy for each piece of work that keeps the purge from being complete. The member
+    must have caught up with the log.
+    """
     # The check of the rows writes nothing.
     texts = [_describe(each) for each in list_sweeps(running) if each.kind != "check"]
     work = await running.host.kind.unfinished_work()
@@ -63,7 +73,10 @@ async def prepare_unfinished_work(running: RunningGroup) -> list[str]:
 
 
 def _describe(sweep: SweepReport) -> str:
-    """Leave the fault out, because it may quote the key that is being erased."""
+    """Return the message, with a remedy, for a sweep that keeps a purge from being complete.
+
+    The sweep's error is left out, because it may quote the key that is being erased.
+    """
     if sweep.fault:
         return f"{describe_sweep(sweep)} is stopped; {_REMEDIES[sweep.kind]}, and let it end"
     return f"{describe_sweep(sweep)} has not ended; wait until `mosaik status` no longer lists it"

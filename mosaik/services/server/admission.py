@@ -1,4 +1,4 @@
-"""What a member lets a client do: the check of its proof, and of each request of a credential.
+"""What a member lets a client do: the check of its key or credential, and of each of its requests.
 
 Theory of operation
 -------------------
@@ -46,7 +46,7 @@ _limited_log: Final = RateLimitedLog(get_logger("mosaik.groups"))
 class Pass(NamedTuple):
     """A client's proven right of access: the group key ``key``, or a credential issued by that key.
 
-    ``proof`` is the member's answer. ``expires`` is a Unix time.
+    ``proof`` is what the member sends back, to prove that it has the key too. ``expires`` is a Unix time.
     """
 
     key: GroupKey
@@ -57,8 +57,9 @@ class Pass(NamedTuple):
     def check(self, running: RunningGroup, entry: PeerEntry | None) -> float:
         """Check the key, the credential and the tickets, and return the Unix time when the first expires.
 
-        Clients, operators and etcd logins are admitted by this check, and keep their connection only while
-        it passes. ``entry`` has the tickets. It is None for an etcd login, which can present none.
+        Clients, operators and etcd logins are admitted by this check, and keep their connection only while it
+        passes. ``entry`` is the client's description of itself. It has the *tickets*, which are tokens that a
+        group may require besides the key. It is None for an etcd login, which can present none.
 
         Raises:
             PermissionDenied: The key was retired, or the credential has expired or was revoked.
@@ -79,7 +80,10 @@ class Pass(NamedTuple):
         return self.expires
 
     def enforce(self, running: RunningGroup, entry: PeerEntry, link: Link) -> float:
-        """Return the result of `check`. If the check fails, close the link and return 0."""
+        """Return the Unix time at which the client's access expires, or close its link and return 0.
+
+        The link is closed if `check` fails.
+        """
         try:
             return self.check(running, entry)
         except PermissionDenied as denial:
@@ -125,7 +129,7 @@ def identify(
 
 
 def has_privileged(commands: Iterable[object]) -> bool:
-    """Return True if one of these commands is `PRIVILEGED`."""
+    """Return True if one of these commands is internal to mosaik or for operators; see `PRIVILEGED`."""
     return any(issubclass(cls, PRIVILEGED) for cls in {*map(type, commands)})
 
 
@@ -156,7 +160,7 @@ def authorize(
 
 
 def _require_allowed(running: RunningGroup, caller: Caller, request: Any) -> None:
-    """Raise `PermissionDenied` unless a credential that is limited to names covers a request."""
+    """Raise `PermissionDenied` unless the request is among the calls to which a credential is limited."""
     if request is None:  # The closing of a session.
         return
     declared, machine = running.host.call_names, type(running.machine).__name__
@@ -179,7 +183,10 @@ def _require_allowed(running: RunningGroup, caller: Caller, request: Any) -> Non
 
 
 def report_denial(running: RunningGroup, reason: str, detail: object) -> None:
-    """Count and log a refusal. ``reason`` is "foreign", or one of `PermissionDenied`."""
+    """Count and log that a client was refused.
+
+    ``reason`` is the `PermissionDenied.reason`, or "foreign" for a client that has no key of the group.
+    """
     counters, name = running.activity.counters, f"denied_{reason}"
     setattr(counters, name, getattr(counters, name) + 1)
     template = f"%s: refused a client ({reason}): %s"  # Each reason has its own rate limit.

@@ -8,7 +8,10 @@ from mosaik.services.server.wire import Member
 
 
 class OwnAffiliation(NamedTuple):
-    """The fields of `MemberStatus` that have these names."""
+    """A member's list of members, its cluster's id, and whether that cluster has lost its log.
+
+    These are the fields of `MemberStatus` with the same names.
+    """
 
     members: tuple[Member, ...]
     cluster: bytes
@@ -16,9 +19,10 @@ class OwnAffiliation(NamedTuple):
 
 
 def read_affiliation(running: RunningGroup, *, with_absent: bool = False) -> OwnAffiliation:
-    """Describe this member's cluster. ``with_absent`` adds the voters that it is not bonded with.
+    """Return this member's cluster id, and the addresses of the members that it is connected to.
 
-    A bond proves only the key, which a restored copy has too. So the configuration selects the members.
+    ``with_absent`` adds the voters that are not connected. A connected peer is listed only if the log names
+    it as a member, because a connection proves only the group key, which a restored copy has too.
     """
     state = running.state
     configuration = state.configuration.value

@@ -1,4 +1,4 @@
-"""Two lanes over a client's link, so that renewals and pings do not wait behind bulk data.
+"""Two priorities (*lanes*) on a client's connection, so that pings and lease renewals overtake bulk data.
 
 Theory of operation
 -------------------
@@ -33,7 +33,7 @@ _MAX_WINDOW: Final = 4 * 1024 * 1024
 
 
 class Lanes:
-    """One end of a link that carries two lanes, one for ordinary frames and one for bulk data.
+    """One end of a connection on which small urgent frames overtake the ordinary ones, such as bulk data.
 
     This object replaces the link's ``on_frame``.
 
@@ -85,7 +85,7 @@ class Lanes:
         self.flush()
 
     def flush(self, *, is_closing: bool = False) -> None:
-        """Send what the window allows, or everything before a close."""
+        """Send as much queued data as may be unconfirmed at once, or all of it if the link is closing."""
         queue, probes, now = self._queue, self._probes, self._clock()
         limit = self._window.limit(now)
         step = limit // 4

@@ -1,4 +1,4 @@
-"""The lines in a member's log that say which operator has requested what.
+"""The lines that a member writes to its text log to say which operator has requested what.
 
 A change, a snapshot or a backup is always logged before it begins, and again if it fails. Operators poll with
 reads, and repeat a request while the group is offline. Those are logged once a minute for each name and kind.
@@ -33,7 +33,7 @@ class OperatorLog:
     def refused_link(
         self, running: RunningGroup, caller: Caller | None, peer: PeerId, reason: str
     ) -> None:
-        """Log that an operator has proved its key or credential, and may make no request."""
+        """Log that an operator was refused before any request, although it proved its key or credential."""
         who = _describe(caller)
         if self._recent.is_news((running, who)):
             log.info("%s: %s (%s) is refused: %.500r", running.config, who, peer.short, reason)
@@ -41,7 +41,7 @@ class OperatorLog:
     def request(
         self, running: RunningGroup, caller: Caller | None, peer: PeerId, operation: Operation
     ) -> "LoggedRequest":
-        """Return the log of one request, which has no line yet."""
+        """Return the object that writes the log lines of one request. Nothing is logged yet."""
         return LoggedRequest(self._recent, running, _describe(caller), peer, operation)
 
 
@@ -77,7 +77,7 @@ class LoggedRequest:
 
 
 def log_request(running: RunningGroup, caller: Caller | None, request: str) -> None:
-    """Log a request that needs the role operator, and has not come by the operator protocol."""
+    """Log a request that needs operator rights, but has come from a client or through the etcd port."""
     log.info("%s: %s requests %.500s", running.config, _describe(caller), request)
 
 

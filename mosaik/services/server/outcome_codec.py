@@ -37,7 +37,7 @@ class UnreadableRejection(CodecError):
 class OutcomeCodec:
     """The encoder and decoder of one machine's results and errors. Results keep their exact types.
 
-    A `Rejected` or a `CommandFailed` counts as a result.
+    The exceptions `Rejected` and `CommandFailed`, with which a call can end, are encoded as results.
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
@@ -49,13 +49,16 @@ class OutcomeCodec:
         self._adopted: ReturnedReader | None = None
 
     def adopt(self, spec: MachineSpec | None) -> None:
-        """In a client, read results and events under the spec that a member has sent."""
+        """In a client, decode results and events from now on with the schema that a member has sent."""
         if self._returned_under is not None and spec is not None and spec != self._spec:
             self._spec, self._adopted = spec, self._returned_under(spec)
 
     @property
     def returned(self) -> ReturnedReader | None:
-        """The reader of a `Machine` under the adopted spec, or else under that of its own replica."""
+        """The decoder of a `Machine`'s results and events, or None for another kind of state machine.
+
+        It uses the schema that was passed to `adopt`, or else the schema of the machine's own replica.
+        """
         return self._adopted or (self._returned_under and self._returned_under(None))
 
     @property
@@ -66,7 +69,7 @@ class OutcomeCodec:
         return (self._adopted or self._returned_under(None)).codec
 
     def encode_result(self, result: Any, limit: int = MAX_PAYLOAD) -> bytes:
-        """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
+        """Encode a result. Raise `CodecError` if it is too large, or would not decode to the same value."""
         is_encoded = type(result) is EncodedResult or type(result) is EncodedAnswer
         data = result.encoded if is_encoded else (self._plain or self._results).encode(result)
         if not data:
@@ -89,9 +92,9 @@ class OutcomeCodec:
     def decode_results(
         self, items: Sequence[Any], requests: Sequence[Any], may_have_new_literals: bool = False
     ) -> Sequence[Any]:
-        """Return the results for items of `results_codec`.
+        """Decode the ``items`` of a member's reply into the results of the calls ``requests``.
 
-        A `CodecError` takes the place of one that cannot be decoded.
+        A `CodecError` takes the place of a result that cannot be decoded.
         """
         results: list[Any] = []
         returned = self.returned

@@ -12,7 +12,7 @@ from mosaik.state_machine.protocol.state_machine import StateMachine
 
 
 class QueryCodec:
-    """The encoder and validator of one machine's queries. It checks the `CallLimit` of a `Machine`."""
+    """Encodes and validates one machine's queries. For a `Machine`, it limits the values in a query too."""
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine: Final = type(machine).__name__

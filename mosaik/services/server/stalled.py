@@ -23,7 +23,10 @@ class _Stall(NamedTuple):
 
 
 class StalledQueries:
-    """The latest stalls. A retry has the client, id and payload of its call. A new call has another id."""
+    """The client queries that have lately blocked this member, so that their retries can be refused.
+
+    A retry has the same client, call id and payload. A new call has another id, and is not refused.
+    """
 
     def __init__(self) -> None:
         #: Oldest first.

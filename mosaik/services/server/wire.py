@@ -75,13 +75,16 @@ def prove(key: GroupKey, link: Link, me: PeerId, network: Digest, *, by_client: 
 
 
 def transcript(link: Link, me: PeerId, network: Digest) -> bytes:
-    """Return what the holder of a credential and the member authenticate on this link."""
+    """Return the bytes that a client with a credential and the member each sign to authenticate a link."""
     client, member = (me, link.remote) if link.initiator else (link.remote, me)
     return b"".join((_SCOPE, link.binding, client, member, network))
 
 
 def key_hint(fingerprint: bytes, link: Link) -> bytes:
-    """Name a key to a node that knows only its fingerprint. The result is useless on other links."""
+    """Return a hash that tells a node which group key is meant, if it knows the key's fingerprint.
+
+    The hash is specific to this connection, and useless on any other.
+    """
     return Digest.hash(_SCOPE, fingerprint, link.binding)
 
 
@@ -89,10 +92,11 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The client's first frame.
 
     Attributes:
-        proof: See `prove`.
+        proof: The proof that the client has the group key or a credential; see `prove`.
         machine: The signature of the client's state machine.
         version: The newest machine version that the client implements.
-        entry: A signed peer entry with the client's tickets.
+        entry: The client's signed description of itself, with the access tokens (tickets) that a group may
+            require.
         hint: See `key_hint`. It grants nothing, and only selects the reason for a refusal.
         claims: The claims of the client's credential, if ``proof`` is `Credential.proof`.
         is_direct: This is the client's second link, which it can do without; see `mosaik.client.direct`.
@@ -118,16 +122,17 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """A member's view of the group. The member sends it whenever it changes.
 
     Attributes:
-        members: The member itself, and those of its configuration that it is bonded with. If it has a
+        members: The member itself, and those of its configuration that it is connected to. If it has a
             problem, also the other voters.
         problem: Why the member cannot serve commands now, or empty if it can.
-        draining: The member is shutting down or fenced. It still answers the requests that it has.
+        draining: The member is shutting down, or has stopped serving because its state differs from the
+            majority's. It still answers the requests that it has.
         version: The machine version in force.
         cluster: The id of the member's cluster, or empty if it has none yet.
         is_lost: The member reports `ClusterLost`.
         is_behind: The member's state is being restored or is far behind its log. This is not reported as a
             ``problem``, because the member still takes commands. mosaik 0.14 neither sends nor reads this.
-        usage_flags: The usage flags that are set for the new defaults of fields and arguments; see
+        usage_flags: The flags that say which new defaults of fields and arguments are in use; see
             `mosaik.replica.apply.versions.defaults`. mosaik 0.14 neither sends nor reads this.
     """
 
@@ -143,12 +148,14 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Declared(msgspec.Struct, frozen=True, array_like=True):
-    """What a client needs to know of a member's `Machine`. The member's code may differ from the spec.
+    """A description of the `Machine` code that a member runs, which the member sends to a client.
+
+    That code may differ from the schema that the group has recorded.
 
     Attributes:
-        code: A spec with its description in the newest version that both sides implement.
-        optional: The paths of its commands that a caller may leave out.
-        literals: The `literals_digest` of its results.
+        code: The code's schema, in the newest version that both sides implement.
+        optional: The paths of the parts of its commands that a caller may leave out.
+        literals: A hash of the `Literal` types in its results; see `literals_digest`.
     """
 
     code: MachineSpec
@@ -160,14 +167,15 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """The member's answer to an accepted `Hello`. Durations are the group's, in seconds.
 
     Attributes:
-        proof: See `prove`.
-        entry: The member's signed peer entry, with its tickets.
+        proof: The proof that the member has the group key too; see `prove`.
+        entry: The member's signed description of itself, with its access tokens (tickets).
         version: The newest machine version that the member implements.
         schema: The member's `Internals.schema` for the newest version that both sides implement.
         max_requests: The most unanswered calls that the client may have.
         max_bytes: The client may send a call only while its unanswered ones hold fewer bytes.
-        session_epoch: The epoch for a new session; see `SessionTable`.
-        spec: The one in force, if the group runs a `Machine` and has one yet; see `for_clients`.
+        session_epoch: The number with which the client must open a new session, which detects repeated
+            commands; see `SessionTable`.
+        spec: The current schema, if the group runs a `Machine` and has one yet; see `for_clients`.
     """
 
     proof: _Short
@@ -198,9 +206,10 @@ class RefusalCause(IntEnum):
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The answer to a `Hello` with a valid proof.
+    """The member's answer to a `Hello` whose proof is valid, if it refuses the client all the same.
 
-    If ``UNAVAILABLE``, the last fields are as in `MemberStatus`, and the client may try ``members``.
+    If ``cause`` is ``UNAVAILABLE``, the last three fields are as in `MemberStatus`, and the client may try
+    the other ``members``.
     """
 
     proof: _Short
@@ -239,7 +248,7 @@ class Kind(IntEnum):
 
 
 class Request(msgspec.Struct, array_like=True, gc=False):
-    """Calls of one kind, each with one payload. They have consecutive ids, and their own outcomes.
+    """A client's calls of one kind, with one payload each. They have consecutive ids and separate outcomes.
 
     Attributes:
         id: The id of the first call. No two unanswered calls of a link have the same id.
@@ -259,8 +268,10 @@ class Requests(msgspec.Struct, array_like=True):
         cluster: The id of the cluster that ``seen`` refers to.
         seen: The highest log index that the client has seen. No query may read an older state.
         offers: The trace contexts of its commands; see `mosaik.replica.calls.tracing`.
-        witness: Evidence that was read after all its queries began; see `mosaik.replica.witness`.
-        relied: The `ReliedDefaults` of its commands; see `mosaik.replica.apply.versions.defaults`.
+        witness: A follower's statement of its term, read after all its queries began, which can confirm them;
+            see `mosaik.replica.witness`.
+        relied: The defaults of left-out fields on which its commands rely (`ReliedDefaults`); see
+            `mosaik.replica.apply.versions.defaults`.
     """
 
     cluster: _Short
@@ -312,10 +323,10 @@ class Reply(msgspec.Struct, array_like=True, gc=False):
 
 
 class Replies(msgspec.Struct, array_like=True):
-    """A frame from the member.
+    """A frame from the member to the client, with the replies to any number of calls.
 
-    ``cluster`` is the one that the replies' indices refer to. ``status`` and ``spec`` are set only if
-    they have changed.
+    ``cluster`` is the id of the cluster whose log the replies' indices refer to. ``status`` and ``spec``, the
+    machine's schema, are set only if they have changed.
     """
 
     cluster: _Short

@@ -1,4 +1,6 @@
-"""The limits that fill up over time. They share one problem, one pair of metrics and one alert.
+"""The limits that fill up over time, such as the number of clients, and their descriptions for the status.
+
+They share one problem code, one pair of metrics and one alert.
 
 To add one, measure it where it is enforced: in `group_limits`, in a machine's `StateSize`, or in a source of
 `NodeLimits`. Then describe it here, and give it a row in ``docs/reference/limits.md``.
@@ -105,7 +107,10 @@ LIMITS: Final = {
 def group_limits(
     running: RunningGroup, size: StateSize, tasks: TaskHealth | None
 ) -> Iterator[LimitReport]:
-    """Yield the use of the limits of a group's state. Every member that has caught up has the same."""
+    """Yield how much is used of each limit on a group's replicated state.
+
+    Every member that has caught up reports the same values.
+    """
     applier = running.host.applier
     for each in size.limits:
         yield LimitReport(*each)

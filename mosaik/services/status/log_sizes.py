@@ -1,4 +1,4 @@
-"""Keeping `EngineStore.last_size` up to date, so that a report never waits for a store."""
+"""Measures the stores' sizes in the background (`EngineStore.last_size`), so that a status never waits."""
 
 import asyncio
 import time

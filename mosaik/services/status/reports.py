@@ -33,14 +33,14 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
-    """One member of the group's latest configuration.
+    """The status of one member of the group, as this node sees it.
 
     Attributes:
         peer: The member's peer id, in hex.
         store: The id of its store, in hex.
-        incarnation: The member's incarnation number. Peer, store and incarnation together identify a
-            replica.
-        role: ``"voter"`` or ``"learner"``.
+        incarnation: The number of times that the member has erased its log on purpose. Peer, store and
+            incarnation together identify a replica.
+        role: ``"voter"``, or ``"learner"`` for a member without a vote.
         volatile: True if the member loses its log when its process ends.
         bonded: True if the member is this node, or is connected to it and not silent.
         is_leader: True if this node considers the member the leader.
@@ -52,8 +52,9 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         match_index: The highest index that the leader knows to be durable on it, or None if unknown.
         lag: The number of committed entries that it lacks, or None if unknown.
         applied: The index of the last entry that it has applied, or None if it has not said.
-        read_lease: ``"held"``, ``"withheld"`` because it has delayed commits, or None. Only the leader
-            knows that of other members.
+        read_lease: Whether it may serve linearizable reads without asking the leader: ``"held"``,
+            ``"withheld"`` because it has delayed commits, or None. Only the leader knows that of other
+            members.
         key: The fingerprint, in hex, of the newest group key that it has proved to this node, or None
             if it is not connected.
         backend: The scheme of its store's URL, such as ``"lmdb"``, or else the name of its `Storage`
@@ -90,10 +91,10 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
         engine: The name of the storage engine.
         capabilities: The store's capabilities, such as the failures that it survives.
         settings: The engine's effective settings, as read back from it.
-        pruned_index: The index of the last pruned entry, or 0.
+        pruned_index: The index of the last entry that was deleted after a snapshot, or 0.
         last_index: The index of the last entry.
-        suspect: The first and last index of the suspect tail, or None. These entries are unreadable
-            and may have been acknowledged.
+        suspect: The first and last index of the unreadable entries at the end of the log, or None. These
+            entries may have been acknowledged.
         unserved: The ids, in hex, of up to 100 other groups that have commands in this store and do
             not run on this node.
         shared_with: The ids, in hex, of the other members whose logs are on the same server. They
@@ -178,14 +179,14 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             endpoint shows only the first ten digits of a validator's signature, and of a key's fingerprint.
         settings: The values in force of the parameters that `Group.reconfigure` changes. Durations
             are in seconds.
-        cluster_id: The id of the cluster, which is one bootstrap of the group, in hex. Empty until
-            this node belongs to one.
+        cluster_id: The id of the cluster, in hex. A group gets a new cluster each time that it is created
+            anew. Empty until this node belongs to one.
         bootstrapped: True once the cluster's bootstrap is complete, so that it accepts commands.
         online: True if a leader is known and this node has caught up; see `When.online`.
         has_quorum: True if a leader is known, and is connected to a majority of the voters. A voter
             that is known to accept no writes is not counted.
         ended: True if the group has ended on this node.
-        cluster_lost: True if a majority of a volatile group lost the log. Writes are then refused.
+        cluster_lost: True if a majority of an in-memory group lost the log. Writes are then refused.
         quarantined: True if this node's store was rolled back. The node then takes no part in the
             group.
         role: ``"follower"``, ``"pre-candidate"``, ``"candidate"`` or ``"leader"``.
@@ -202,11 +203,11 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         pending_reason: What keeps those, or the changes of another member, from being recorded, such as
             a row that the leader has found not to fit. Empty if nothing does. While the members differ, it
             also says whose code runs the commands.
-        kind: ``"durable"`` or ``"volatile"``, as decided at bootstrap. None until this node has a
-            configuration.
+        kind: ``"durable"``, or ``"volatile"`` for a group in memory, as decided when the cluster was created.
+            None until this node has a configuration.
         members: The members of the latest configuration.
         bonds: The ids of the connected peers, in hex.
-        refused: The number of bonds that this node refused or ended, by close reason; see
+        refused: The number of connections to peers that this node refused or ended, by close reason; see
             `Bonds.refused`.
         log: The log and its store, or None while the store is not open.
         snapshot: The newest snapshot that the log records, or None.

@@ -15,7 +15,7 @@ from mosaik.services.status.resources import ResourceWatch
 
 @dataclass(slots=True)
 class Totals:
-    """The sum of the counters, histograms and refused bonds of several groups."""
+    """The sum of the counters, histograms and refused connections of several groups."""
 
     activity: ActivityReport = field(default_factory=ActivityReport)
     refused: Counter[str] = field(default_factory=Counter[str])

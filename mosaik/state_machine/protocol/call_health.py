@@ -1,4 +1,4 @@
-"""`CallHealth`: the methods that come close to a limit on this node, and those that keep failing.
+"""`CallHealth`: finds the commands and queries that keep failing, or come close to a time or size limit.
 
 Theory of operation
 -------------------
@@ -96,12 +96,12 @@ class CallHealth:
         self.failures: Final[_Counts] = {}
 
     def on_use(self, kind: CallKind, method: str, limit: LimitName, used: float) -> None:
-        """Count a call that has used the fraction ``used`` of a limit, if that fraction is above `NEAR`."""
+        """Record that a call has used the fraction ``used`` of a time or size limit, if that is over half."""
         if used > NEAR:
             self._count(self._near_limit, (kind, method, limit)).used = min(used, 1.0)
 
     def correct_use(self, kind: CallKind, method: str, limit: LimitName, used: float) -> None:
-        """Update the fraction of a limit that the last counted call has used, because it has used more."""
+        """Replace the fraction that `on_use` last recorded for a method, because that call has used more."""
         if (count := self._near_limit.get((kind, method, limit))) is not None:
             count.used = min(used, 1.0)
 

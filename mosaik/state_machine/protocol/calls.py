@@ -49,7 +49,10 @@ class Query(Generic[R_co]):
 
 
 def describe_misuse(request: object, expected: type) -> str:
-    """Return the remedy for a request that is not a `Command` or `Query` as expected, or ""."""
+    """Return advice for a caller who passed something other than the ``expected`` `Command` or `Query`.
+
+    The result is empty if ``request`` is of the expected kind.
+    """
     if isinstance(request, expected):
         return ""
     if isinstance(request, Command):
@@ -63,13 +66,13 @@ def describe_misuse(request: object, expected: type) -> str:
 
 @lru_cache(maxsize=1024)
 def name_of(cls: Any) -> str:
-    """Return the name by which operators know a class of commands or queries."""
+    """Return the name that is shown to operators for a class of commands or queries."""
     tag = cls.__struct_config__.tag if hasattr(cls, "__struct_config__") else None
     return tag if isinstance(tag, str) else str(cls.__name__).lstrip("_")
 
 
 def preview(value: object) -> str:
-    """Return the masked and bounded ``repr`` of a value, even if it is deep, large or cyclic."""
+    """Return a short ``repr`` of a value with its secrets hidden, even if it is deep, large or cyclic."""
     brief = reprlib.Repr()
     brief.maxstring = brief.maxother = 200
     try:
@@ -79,7 +82,10 @@ def preview(value: object) -> str:
 
 
 def text_of(error: BaseException | None, limit: int = 1000) -> str:
-    """Return a masked, bounded and encodable ``str`` of an application's exception, even if that raises."""
+    """Return the ``str`` of an application's exception, with its secrets hidden and cut to ``limit``.
+
+    The text can always be encoded. If the exception's ``__str__`` raises, a placeholder is returned.
+    """
     try:
         text = str(None) if error is None else masked_text(error)
         return text[:limit].encode(errors="replace").decode()
@@ -88,5 +94,5 @@ def text_of(error: BaseException | None, limit: int = 1000) -> str:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return the class and the `text_of` an exception."""
+    """Return "ClassName: message" for an exception, with the message shortened and its secrets hidden."""
     return f"{type(error).__name__}: {text_of(error)}"

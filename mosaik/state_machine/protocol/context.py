@@ -31,5 +31,5 @@ class ApplyContext(NamedTuple):
 
     @property
     def log_id(self) -> LogId:
-        """The identity of the command's entry, for `StateMachine.last_applied`."""
+        """The term, index and checksum of the command's log entry, for `StateMachine.last_applied`."""
         return LogId(self.cursor.term, self.cursor.index, self.checksum)

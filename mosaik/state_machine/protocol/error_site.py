@@ -1,4 +1,4 @@
-"""Where the application's code has raised, in a form that can go to another process.
+"""The *site* of an application's exception (its node, log index and traceback), for use in another process.
 
 Theory of operation
 -------------------

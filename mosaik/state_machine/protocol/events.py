@@ -1,5 +1,8 @@
 """Events, the bounded history in which a state machine keeps them, and the requests that read it.
 
+An *event* tells watchers of one change of the state, and has a key. A *revision* is the number that orders
+events. A reader gets them in *pages*.
+
 Theory of operation
 -------------------
 Revisions are consecutive, and each has at least one event. A `Machine` takes a revision per event. In a
@@ -55,11 +58,11 @@ class Item(
     Attributes:
         key: The key.
         value: The value.
-        revision: The revision of the last put of this key.
-        lease: The id of the lease whose end deletes the key, or 0. A key with a TTL has a lease of
-            its own.
+        revision: The store's revision, which counts its changes, at the last put of this key.
+        lease: The id of the lease whose expiry or revocation deletes the key, or 0. A key with a TTL has a
+            lease of its own.
         create_revision: The revision of the put that created the key.
-        version: The number of puts since the key last did not exist.
+        version: The number of puts since the key was last created.
     """
 
     key: str
@@ -90,7 +93,10 @@ class Event(msgspec.Struct, Generic[V_co], frozen=True, array_like=True, gc=Fals
 
     @property
     def item(self) -> Item | None:
-        """The item that was put, if the watch has asked for details."""
+        """The `KeyValue` key and value that this event stored, with their metadata.
+
+        It is None for a deletion, and unless the watch has asked for details.
+        """
         if self.lease is None or not isinstance(self.value, bytes):
             return None
         old = self.previous
@@ -102,12 +108,13 @@ StoredEvent = Event[bytes | None]
 
 
 class EventRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A request for the events of `key`, or with `prefix` of all keys that start with it.
+    """A request for a state machine's events for `key`, or with `prefix` for all keys that start with it.
 
-    It asks for 1 to 1,000 events with a revision above `since`, and waits 0 to 60 seconds for one.
-    A `since` of 0 asks for every event that there has been. If `since` is None, the reply has no
-    events and gives the current revision, as of a linearizable read. `skip` is the `EventPage.skip`
-    of the previous page. With `details`, the events have `Event.previous` and `Event.item`.
+    Events are numbered by increasing *revisions*. The request asks for up to `limit` events (1 to 1,000) with
+    a revision above `since`, and waits up to `wait` seconds (0 to 60) for one. A `since` of 0 asks for every
+    event that there has been. If `since` is None, the reply has no events and gives the current revision, as
+    of a linearizable read. `skip` is the `EventPage.skip` of the previous page. With `details`, the events
+    have `Event.previous` and `Event.item`. A value outside its range raises `ConfigError`.
     """
 
     key: str = ""
@@ -132,8 +139,9 @@ class EventRequest(msgspec.Struct, frozen=True, array_like=True):
 class EventPage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The reply to an `EventRequest`: the matching events, in order.
 
-    It covers everything up to `revision`, and the first `skip` events of the next revision. That position
-    also advances past events that do not match.
+    `revision` and `skip` say where the next request continues: after all events up to the number `revision`,
+    and after the first `skip` events of the next revision. That position also advances past events that do
+    not match.
     """
 
     events: tuple[Event[bytes | None], ...]
@@ -154,13 +162,13 @@ class Follower(Protocol):
     def is_awaited(self) -> bool:
         """Return True if a reader is waiting for events.
 
-        Otherwise the request may be cancelled to make room.
+        Otherwise the client may cancel this request, to stay within its limit of open watches.
         """
         ...
 
 
 def size_of(event: StoredEvent) -> int:
-    """Return the bytes that an event counts towards the limits of a page and of the history."""
+    """Return an event's size in bytes, as counted towards the size limits of replies and of the history."""
     size = len(event.key) + len(event.value or b"")
     return size if event.previous is None else size + len(event.previous.value)
 
@@ -175,21 +183,22 @@ _header_codec: Final[Codec[_Header]] = PlainCodec(_Header)
 
 
 class EventHistory:
-    """The most recent events of a state machine. See `Internals.event_history`.
+    """The most recent events of a state machine, from which watches are served.
 
-    The limits must be equal on all members, and the oldest revision may exceed them. `max_bytes` counts keys,
-    values and previous values. Beyond `min_bytes`, the limit is `state_bytes`, which the machine maintains.
-    `has_internal_keys` hides the keys that start with `INTERNAL` from requests for all keys.
+    See `Internals.event_history`. Events are numbered by consecutive *revisions*, and the oldest revisions
+    are dropped at a limit. The limits must be equal on all members, and the oldest revision may exceed them.
+    The limit in bytes counts keys, values and previous values. It is `state_bytes`, the size of the state as
+    the machine maintains it, but at least `min_bytes` and at most `max_bytes`. `has_internal_keys` hides the
+    keys that start with `INTERNAL` from requests for all keys.
 
     Attributes:
         revision: The revision of the newest event, or the revision at which the cluster started.
         compacted: The newest revision that was dropped. It is the lowest valid ``since``.
         pending: The events of the command that is being applied, until `commit`.
-        before_drop: The callbacks of this member's readers, which are not part of the state. Before
-            events are dropped, each is called with the next value of `compacted`, as its last
-            chance to scan them.
-        holds: The dropped events that this member keeps for its slow readers. They are no part of
-            the state. None outside a group.
+        before_drop: The callbacks of this member's readers, which are not part of the state. Before events
+            are dropped, each is called with the next value of `compacted`, as its last chance to scan them.
+        holds: The dropped events that this member keeps for its slow readers. They are no part of the state.
+            None outside a group.
     """
 
     def __init__(
@@ -226,11 +235,11 @@ class EventHistory:
 
     @property
     def byte_limit(self) -> int:
-        """The limit in bytes at the current size of the state."""
+        """How many bytes of events to keep: the size of the state, within `min_bytes` and `max_bytes`."""
         return max(self.min_bytes, min(self.state_bytes, self.max_bytes))
 
     def clear(self, revision: int = 0) -> None:
-        """Return to the state before the first event, at ``revision``."""
+        """Empty the history as if there had never been an event, and number the next one ``revision + 1``."""
         #: The revision before the very first event. A ``since`` of 0 stands for it.
         self._beginning = revision
         self.pending.clear()
@@ -246,12 +255,15 @@ class EventHistory:
         self.end_holds()
 
     def end_holds(self) -> None:
-        """Forget the dropped events that readers still need. Those readers get `Compacted`."""
+        """Discard the old events that were kept only for slow readers. Those readers get `Compacted`."""
         if self.holds is not None:
             self.holds = self.holds.emptied()
 
     def __getstate__(self) -> dict[str, object]:
-        """Leave out the dropped events and the readers, in which equal replicas may differ."""
+        """Return the state for comparing replicas, without the dropped events and the local readers.
+
+        Equal replicas may differ in those.
+        """
         start, base = self._start, self._offsets[self._start]
         offsets = array("q", [each - base for each in self._offsets[start:]])
         kept = {"_events": self._events[start:], "_start": 0, "_offsets": offsets}
@@ -259,25 +271,25 @@ class EventHistory:
 
     @property
     def revision_so_far(self) -> int:
-        """The revision that includes the pending events."""
+        """The revision number that the history will have once the current command's events are committed."""
         return self.revision + bool(self.pending)
 
     def append(self, key: str, value: bytes | None) -> int:
-        """Add an event with a revision of its own, and return that revision."""
+        """Add one event under the next revision number, and return that number."""
         self.publish([Event(self.revision + 1, key, value)], [len(key) + len(value or b"")])
         return self.revision
 
     def commit(self) -> None:
-        """Make the pending events the next revision, if there are any."""
+        """Add the current command's events, if it has any, to the history under one new revision number."""
         if self.pending:
             self.publish(self.pending, map(size_of, self.pending))
             self.pending.clear()
 
     def publish(self, events: list[StoredEvent], sizes: Iterable[int]) -> None:
-        """Add the events of the next revisions, and then drop the revisions beyond the limits.
+        """Add events that already have the next revision numbers, and drop the oldest ones beyond the limits.
 
-        Adding several revisions at once has the same result as one call per revision, unless a
-        revision adds more to `state_bytes` than the size of its events.
+        ``sizes`` are the events' bytes. Adding several revisions at once has the same result as one call per
+        revision, unless a revision adds more to `state_bytes` than the size of its events.
         """
         kept, offsets = self._events, self._offsets
         kept += events
@@ -286,7 +298,7 @@ class EventHistory:
         self.trim()
 
     def trim(self) -> None:
-        """Drop the revisions beyond the limits."""
+        """Drop the oldest events, a whole revision at a time, to keep to the limits on count and bytes."""
         kept, offsets, limit = self._events, self._offsets, self.byte_limit
         # The last position from which on the events reach a limit.
         at = max(len(kept) - self.max_events, bisect_right(offsets, offsets[-1] - limit) - 1)
@@ -294,7 +306,7 @@ class EventHistory:
             self.drop_before(kept[at].revision)
 
     def drop_before(self, revision: int) -> None:
-        """Drop the revisions below ``revision``."""
+        """Drop the events whose revision number is below ``revision``."""
         if revision <= self.compacted + 1:
             return
         for notify in self.before_drop:
@@ -330,18 +342,21 @@ class EventHistory:
         return not (self._has_internal_keys and key.startswith(INTERNAL))
 
     def start_at(self, origin: int) -> None:
-        """Drop all events, and continue from ``origin`` or above; see `StateMachine.on_new_cluster`."""
+        """Drop all events, and continue the revision numbers from ``origin`` or above.
+
+        This is called when a new cluster begins, as after a restore; see `StateMachine.on_new_cluster`.
+        """
         revision = max(origin, self.revision + 1)
         if self.revision == self._beginning:
             self._beginning = revision
         self._drop_all(revision)
 
     def skip_to(self, revision: int) -> None:
-        """Continue from ``revision`` or above, as if the events up to there had been dropped."""
+        """Drop all events and advance to ``revision`` or above, as if the events up to it were dropped."""
         self._drop_all(max(revision, self.revision + 1))
 
     def count_after(self, since: int) -> int:
-        """Return the number of events that are kept after a revision which is not in the future."""
+        """Return how many events are kept after revision ``since``, which must not be in the future."""
         return len(self._events) - self._position_of(max(since, self.compacted) + 1)
 
     def _revisions_after(self, since: int) -> range:
@@ -361,36 +376,36 @@ class EventHistory:
         return map(self._events.__getitem__, range(start, len(self._events)))
 
     def reaches(self, scope: Scope, since: int) -> bool:
-        """Return True if this member still has the events after ``since`` that a reader of ``scope`` needs.
+        """Return True if this member still has the events after revision ``since`` for a range of keys.
 
-        A command must not call this, because the answer differs between members.
+        That includes events that were kept only for this member's slow readers. A command must not call this,
+        because the answer differs between members.
         """
         return since >= self.compacted or bool(self.holds and self.holds.covers(scope, since))
 
     def hold(self, scope: Scope, since: int, wait: float = 0.0) -> None:
-        """Keep the events after ``since`` in ``scope`` for a reader, even if the history drops them.
+        """Keep the events after revision ``since`` in a key range for a reader, even beyond the limits.
 
-        They are kept for ``wait`` seconds, plus the time until the reader's next request is
-        expected. Nothing happens if those events are gone already.
+        They are kept for ``wait`` seconds, plus the time until the reader's next request is expected. Nothing
+        happens if those events are gone already.
         """
         since = since or self._beginning
         if self.holds is not None and self.reaches(scope, since):
             self.holds.add(scope, since, wait)
 
     def release(self, scope: Scope, since: int) -> None:
-        """Undo one `hold`."""
+        """Stop keeping the events that one call of `hold` with the same arguments has kept for a reader."""
         if self.holds is not None:
             self.holds.release(scope, since or self._beginning)
 
     def split(
         self, scope: Scope | None, since: int, skip: int
     ) -> tuple[Iterator[StoredEvent], Iterator[StoredEvent]]:
-        """Return the events after ``since`` as two iterators: the first ``skip`` events, and the rest.
+        """Return the events after revision ``since`` as two iterators: the first ``skip``, and the rest.
 
-        The first iterator has only events of the revision that follows ``since``. Unlike `after`,
-        this also uses the dropped events that were kept for readers of ``scope``. Among those,
-        revisions without a key in ``scope`` may be missing. Raise `Compacted` if needed events are
-        gone.
+        The first iterator has only events of the revision that follows ``since``. Unlike `after`, this also
+        uses the dropped events that were kept for slow readers of the key range ``scope``. Among those,
+        revisions without a key in ``scope`` may be missing. Raises `Compacted` if needed events are gone.
         """
         since, holds = since or self._beginning, self.holds
         if since < self.compacted and scope and holds and holds.covers(scope, since):

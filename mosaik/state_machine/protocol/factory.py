@@ -22,7 +22,10 @@ def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
 
 
 def call_named(name: str, purpose: str) -> object:
-    """Import and call ``package.module:name``. If that fails, `ConfigError` says "cannot ``purpose``"."""
+    """Import ``package.module:name``, call it without arguments, and return the result.
+
+    If that fails, raise a `ConfigError` whose message starts with "cannot" and then ``purpose``.
+    """
     module, _, attribute = name.partition(":")
     try:
         return getattr(import_module(module), attribute)()
@@ -32,7 +35,7 @@ def call_named(name: str, purpose: str) -> object:
 
 
 def _describe(error: Exception, module: str, attribute: str) -> str:
-    """Say where the application's code has failed, or else how to correct the name."""
+    """Return why a call of ``module:attribute`` failed: the place in its code, or how to correct the name."""
     location = _location_in(module.partition(".")[0], error)
     if isinstance(error, ConfigError):
         return f"{error}{location}"
@@ -44,7 +47,7 @@ def _describe(error: Exception, module: str, attribute: str) -> str:
 
 
 def _location_in(package: str, error: Exception) -> str:
-    """Name the last line of a package that an error has passed, or return ""."""
+    """Return the file and line of an error's innermost traceback frame in ``package``, or an empty string."""
     locations = [
         f" ({Path(frame.f_code.co_filename).name}, line {line})"
         for frame, line in walk_tb(error.__traceback__)

@@ -1,4 +1,6 @@
-"""`Holds`, which keep the events that a member's readers still need after the history has dropped them.
+"""Keeps old events for slow readers (watches and range reads) after the event history has dropped them.
+
+Events are numbered by *revisions*. A reader asks for this with a *hold* on its keys and its last revision.
 
 Theory of operation
 -------------------
@@ -58,9 +60,10 @@ _revision_of: Final = attrgetter("revision")
 
 
 class Scope(NamedTuple):
-    """The range of keys that a watch or a range read covers, as sort keys.
+    """The range of keys that a watch or a range read covers, from ``low`` up to but excluding ``high``.
 
-    A watch needs all events in the range. A read (`is_read`) needs only the next event of each key.
+    The bounds are results of `text_sort_key`. A watch needs all events in the range. A read (`is_read`) needs
+    only the next event of each key.
     """
 
     low: str
@@ -69,9 +72,9 @@ class Scope(NamedTuple):
 
     @property
     def name(self) -> _Name:
-        """The key that identifies a reader across its requests.
+        """A value that identifies a reader's key range across its requests.
 
-        It omits a read's lower bound, which advances.
+        For a range read it omits the lower bound, because that advances with each page.
         """
         return None if self.is_read else self.low, self.high
 
@@ -85,7 +88,11 @@ class _Hold:
 
 @dataclass(slots=True)
 class _Track:
-    """The readers' holds on one key range, by revision, and the revisions after ``start`` kept for them."""
+    """The readers of one key range, and the old events that are kept for them.
+
+    ``holds`` has the readers' requests to keep events, by the last revision that each has read. ``revisions``
+    lists the kept revisions, and lacks none that the readers need after ``start``.
+    """
 
     holds: dict[int, _Hold] = field(default_factory=dict[int, _Hold])
     revisions: deque[int] = field(default_factory=deque[int])
@@ -93,7 +100,10 @@ class _Track:
 
 
 class Holds(Generic[E]):
-    """Keeps the events that one history drops while readers still need them. ``clock`` returns seconds."""
+    """Keeps the events that an `EventHistory` drops, for as long as slow readers still need them.
+
+    ``clock`` returns seconds.
+    """
 
     def __init__(
         self,
@@ -115,7 +125,7 @@ class Holds(Generic[E]):
         self.oldest: float = inf
 
     def emptied(self) -> Holds[E]:
-        """Return a new `Holds` without any hold.
+        """Return a new `Holds` with the same settings, which has no readers and keeps no events.
 
         Unlike clearing this object, that is safe on another thread.
         """
@@ -146,7 +156,10 @@ class Holds(Generic[E]):
             self._remove(*key)
 
     def release(self, scope: Scope, since: int) -> None:
-        """Undo one `add`, which saves the work for a hold that would otherwise expire."""
+        """Undo one `add`, because its reader no longer needs the events.
+
+        The request would expire anyway, but releasing it saves the work of keeping events until then.
+        """
         if (hold := self._holds.get((scope.name, since))) is not None:
             hold.readers -= 1
             if not hold.readers:
@@ -160,7 +173,10 @@ class Holds(Generic[E]):
             del self._tracks[name]
 
     def covers(self, scope: Scope, since: int) -> bool:
-        """Return True if every dropped event after ``since`` that a reader of ``scope`` needs was kept."""
+        """Return True if no event after revision ``since`` that a reader of this key range needs was lost.
+
+        It concerns only the events that the history has dropped.
+        """
         if self._batch:
             self._sift()
         track = self._tracks.get(scope.name)
@@ -182,8 +198,8 @@ class Holds(Generic[E]):
     def on_dropped(self, events: list[E], size: int) -> None:
         """Receive events that the history drops, and keep those that a reader needs.
 
-        ``events`` must be whole revisions, of which the last is above `oldest`. ``size`` is their
-        bytes.
+        ``events`` must include all events of each of their revisions. The last revision must be above
+        `oldest`, the lowest position of any reader. ``size`` is their bytes.
         """
         self._batch += events
         self._batch_bytes += size + _EVENT_OVERHEAD * len(events)
@@ -210,7 +226,7 @@ class Holds(Generic[E]):
                 track.start = max(track.start, track.revisions.popleft())
 
     def _needed(self, batch: list[E]) -> dict[int, list[_Track]]:
-        """Return the revisions in a batch of dropped events that readers need, with their key ranges."""
+        """Return the revisions among some dropped events that readers still need, each with those readers."""
         sort_keys = [key if (key := each.key).isascii() else self._sort_key(key) for each in batch]
         order = sorted(range(len(batch)), key=sort_keys.__getitem__)
         sort_keys = [sort_keys[at] for at in order]

@@ -8,9 +8,9 @@ _STATE_CHANGERS: Final = ("apply", "apply_batch", "reset")
 
 
 def has_complete_snapshots(machine: object, built_in: type, attributes: Collection[str]) -> bool:
-    """Return False if a subclass may have added state after `snapshot` was last overridden.
+    """Return False if a subclass may have state that the `snapshot` method which it inherits would omit.
 
-    `attributes` are the instance attributes that `built_in` sets.
+    ``built_in`` is the built-in machine class, and ``attributes`` are the instance attributes that it sets.
     """
     classes = type(machine).__mro__
     provider = next(each for each in classes if "snapshot" in vars(each))

@@ -1,4 +1,4 @@
-"""Keys and ranges of keys.
+"""The keys of a `KeyValue` store and of events: their text form, their order, and ranges of them.
 
 A key is a string of bytes, and keys are in the order of their bytes. Python code sees a key as `str`,
 much as it sees a file name: UTF-8 is decoded, and any other byte becomes a private-use character from
@@ -44,7 +44,10 @@ def text_sort_key(key: str) -> str:
 
 
 def bounds_of(key: str, end: str) -> tuple[str, str]:
-    """Return the bounds of the range from ``key`` to ``end`` as sort keys. The upper bound is excluded."""
+    """Return the lower and upper bound of a key range, as strings to compare with `text_sort_key` results.
+
+    The range is from ``key`` to ``end``, and the upper bound is excluded.
+    """
     low = text_sort_key(key)
     if not end:
         return low, low + "\0"

@@ -1,4 +1,7 @@
-"""What groups, clients and watches need from `mosaik.machines.machine.returned`."""
+"""The interface through which groups, clients and watches decode the results and events of a `Machine`.
+
+`mosaik.machines.machine.returned` implements it.
+"""
 
 from collections.abc import Callable, Mapping
 from functools import cached_property
@@ -8,7 +11,7 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 
 
 class ReturnedReader(Protocol):
-    """Reads the results and events of a `Machine` while one spec is in force."""
+    """Decodes the results and events of a `Machine` that were written under one schema in the log."""
 
     @cached_property
     def codec(self) -> ResultCodec:
@@ -17,16 +20,16 @@ class ReturnedReader(Protocol):
 
     @cached_property
     def unreadable(self) -> Mapping[type, str]:
-        """Why this code could not read the result of a command, by the class of its calls."""
+        """The command classes whose results this process's code could not decode, each with the reason."""
         ...
 
     @cached_property
     def listed_records(self) -> Any:
-        """The annotation of the events that a watch without a type gets."""
+        """The type annotation by which events are decoded for a watch that was given no type."""
         ...
 
     def read_result(self, encoded: bytes, call: object) -> Any:
-        """Decode the result or the rejection of a call, with the types of this code."""
+        """Decode the result or the rejection of a call, as the types that this process's code declares."""
         ...
 
     def event_reader(self, of: Any) -> Callable[[bytes], Any]:

@@ -1,4 +1,7 @@
-"""`SchemaChange`: one difference between a `Machine`'s code and the schema in the log, with its verdict."""
+"""`SchemaChange`: one difference between a `Machine`'s code and the schema that the log records.
+
+Its `Verdict` says whether the changed code can be deployed, and what is needed first.
+"""
 
 from collections.abc import Iterable
 from enum import StrEnum
@@ -45,7 +48,10 @@ class SchemaChange(NamedTuple):
 
 
 class RowDoesNotFit(ConfigError):
-    """A stored row prevents a schema change. The message quotes at most a key, so a status may show it."""
+    """A stored row does not fit the new types, and so prevents a schema change.
+
+    The message quotes no stored data except the row's key, so it is safe to show in the group's status.
+    """
 
 
 def addition(text: str, *, ends_rollback: bool = True) -> SchemaChange:
@@ -54,7 +60,7 @@ def addition(text: str, *, ends_rollback: bool = True) -> SchemaChange:
 
 
 def needs_mark(text: str, advice: str) -> SchemaChange:
-    """Return a change with the verdict `NEEDS_MARK`, for which a node refuses the code."""
+    """Return a schema change that a node refuses until the developer edits the code as ``advice`` says."""
     return SchemaChange(Verdict.NEEDS_MARK, text, advice)
 
 

@@ -54,5 +54,5 @@ class Timers:
         self.clock = 0.0
 
     def __getstate__(self) -> tuple[dict[int, float], float]:
-        """Limit comparisons of replicas to the replicated state."""
+        """Return only the replicated fields, so that a comparison of replicas ignores the local callbacks."""
         return self.delays, self.clock

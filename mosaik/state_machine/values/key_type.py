@@ -32,7 +32,11 @@ _NO_MATCH: Final[Any] = object()
 
 
 class _Tuple(NamedTuple):
-    """A tuple type within a key. If it `is_variadic`, as `tuple[int, ...]` is, `items` has one type."""
+    """A tuple type within a table's key type.
+
+    `items` has the type of each position. If the tuple `is_variadic`, as `tuple[int, ...]` is, `items` has
+    one type for all positions.
+    """
 
     items: tuple["KeyType", ...]
     is_variadic: bool
@@ -115,7 +119,10 @@ class KeyType:
         return self._require(bound, self._convert(bound, is_bound=True), name)
 
     def has_sort_key(self, key: Any, sort_key: bytes) -> bool:
-        """Return True if a stored key, converted to this type, still has the given sort key."""
+        """Return True if a stored key fits this type, and converting it would not move it in the table.
+
+        `sort_key` is the encoded form under which the key is stored.
+        """
         if not self._is_strict:
             return True
         converted = self._convert(key, is_bound=True)
@@ -169,7 +176,7 @@ class KeyType:
         return found
 
     def _equivalents(self, key: Any, *, is_bound: bool) -> Iterator[Any]:
-        """Yield the equivalents of a key among the declared classes, the best first."""
+        """Yield the values of the declared key classes that stand for the same key, the best one first."""
         classes = self.exact
         if isinstance(key, str) and str in classes:
             yield str.__str__(key)

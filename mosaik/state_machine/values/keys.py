@@ -56,7 +56,7 @@ _DAY_MICROSECONDS: Final = 86_400_000_000
 
 
 class UnsupportedKey(TypeError):
-    """A value cannot be a key, because it has no sort key."""
+    """A value cannot be used as a key, because it cannot be encoded as bytes that sort like it."""
 
 
 def sort_key_of(key: Any) -> bytes:
@@ -93,7 +93,11 @@ def table_sort_key_of(key: Any) -> bytes:
 
 
 def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
-    """Yield (the sort key's preceding bytes, the name of its kind) for a key and each item in its tuples."""
+    """Yield a pair for a key and for each item in its tuples, so that the types of keys can be compared.
+
+    The pair has the bytes that precede that part in the key's sort key, and the name of the part's kind, such
+    as "text". Parts that are None are skipped.
+    """
     parts: Any = key
     if isinstance(key, tuple):
         yield before, KINDS[_TUPLE]
@@ -197,7 +201,7 @@ def _other(key: Any) -> bytes:
 
 
 def has_sort_keys(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
-    """Return True if every key of a declared type gets a sort key that no unequal key shares."""
+    """Return True if all keys of a declared type can be encoded as sort keys that differ if the keys do."""
     enums: set[type] = set()
     members = [*map(bare_type, union_members(bare_type(of)))]
     for member in members:

@@ -39,7 +39,7 @@ from mosaik.state_machine.values.shapes import (
 
 
 def is_foreign(shape: Shape, names: Names) -> bool:
-    """Return True if the saved parts with these `names` come from another kind of class, and need `convert`.
+    """Return True if saved attributes with these `names` come from another kind of class, and need `convert`.
 
     An example is a value that was saved as a dataclass, and whose class is now a Pydantic model.
     """
@@ -49,10 +49,9 @@ def is_foreign(shape: Shape, names: Names) -> bool:
 
 
 def convert(shape: Shape, saved: dict[str, Any], *, may_drop: bool) -> dict[str, Any]:
-    """Convert a record's saved parts to those that its present kind of class expects.
+    """Convert an object's saved attributes to those that its class expects, now that it is of another kind.
 
-    Raise `UnsupportedValue` for a saved attribute that the class cannot hold, unless `may_drop` is
-    set.
+    Raise `UnsupportedValue` for a saved attribute that the class cannot hold, unless `may_drop` is set.
     """
     cls = shape.cls
     parts = {name: it for name, it in saved.items() if name not in (FIELDS_SET, EXTRA, PRIVATE)}
@@ -88,7 +87,7 @@ def _as_model(cls: Any, parts: dict[str, Any], fields_set: Names | None) -> dict
 
 
 def in_field_order(shape: Shape, parts: dict[str, Any]) -> Split:
-    """Return a record's parts in the order in which a new instance has them."""
+    """Return the names and the values of an object's attributes, in the order of its class's fields."""
     order = dict.fromkeys([*(each.name for each in fields_of(shape.cls)), *parts])
     names = tuple(name for name in order if name in parts)
     return names, [parts[name] for name in names]

@@ -1,4 +1,4 @@
-"""`register_type`: support for a class that mosaik does not know."""
+"""`register_type`: lets a machine store instances of a class that mosaik cannot encode by itself."""
 
 from collections.abc import Callable
 from inspect import isclass

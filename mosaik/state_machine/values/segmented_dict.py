@@ -28,7 +28,10 @@ _INDEX_PARTS: Final = 251
 
 
 class SegmentedDict(MutableMapping[K, V]):
-    """A mapping in insertion order that takes a point-in-time view of itself without copying."""
+    """A mapping in insertion order that is split into small dicts (segments), so that no step is slow.
+
+    `frozen_items` takes a point-in-time view of the items without copying them.
+    """
 
     __slots__ = ("_index", "_newest", "_segments", "_shared", "_size")
 
@@ -121,7 +124,7 @@ class SegmentedDict(MutableMapping[K, V]):
         return _drain(list(reversed(self._segments.values())))
 
     def _make_room(self, count: int) -> int:
-        """Return the number of the newest segment, after adding one if `count` keys do not fit."""
+        """Return the number of the inner dict for new keys, after adding one if `count` keys do not fit."""
         if len(self._segments[self._newest]) + count > _SEGMENT_KEYS:
             self._newest += 1
             self._segments[self._newest] = {}
@@ -134,7 +137,7 @@ class SegmentedDict(MutableMapping[K, V]):
         return self._segments[number]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle only the items, because equal replicas may divide them into different segments."""
+        """Pickle only the items, because equal replicas may divide them differently among the inner dicts."""
         return type(self), (), None, None, iter(self.copy().items())
 
     def __repr__(self) -> str:
@@ -142,6 +145,6 @@ class SegmentedDict(MutableMapping[K, V]):
 
 
 def _drain(segments: list[dict[K, V]]) -> Iterator[tuple[K, V]]:
-    """Yield the items of the segments, last segment first, and release each segment after its items."""
+    """Yield the items of a list of dicts, last dict first, and remove each dict so that it can be freed."""
     while segments:
         yield from segments.pop().items()

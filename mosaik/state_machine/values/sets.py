@@ -1,7 +1,8 @@
-"""Subclasses of `set` and `frozenset` that iterate in sorted order, as a set that is stored in rows does.
+"""Subclasses of `set` and `frozenset` that iterate in sorted order, and so alike on every member.
 
-They hold a set attribute that has no rows: one that was just assigned, one whose items are records, and that
-of a machine in no group. Saved values name these classes.
+A `Machine` usually stores a set attribute as one row for each item, and such a set iterates in sorted order
+too. These classes hold a set attribute that has no rows: one that was just assigned, one whose items are
+records, and that of a machine in no group. Saved values name these classes.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -46,7 +46,10 @@ class Unknown:
 
 
 def _part_types(of: Any, names: Sequence[Any], count: int) -> list[Any]:
-    """Return the types of a value's parts. Those of a mapping are its keys, followed by its values."""
+    """Return the declared type of each field or item of a value of the type `of`.
+
+    For a mapping, the types of all its keys come first, and then those of its values.
+    """
     cls, arguments = class_in(of), get_args(of) or (Any,)
     if is_record(cls):
         fields = {each.name: each.annotation for each in bound_fields(of)}
@@ -59,7 +62,11 @@ def _part_types(of: Any, names: Sequence[Any], count: int) -> list[Any]:
 
 @cached_by_type
 def literals_digest(of: Any) -> bytes:
-    """Hash the literals within a type. A reader with the same hash can skip `replace_unknown_literals`."""
+    """Return a hash of the `Literal` values that a type allows.
+
+    If a client's hash equals the member's, no result has a new literal, so the client can skip
+    `replace_unknown_literals`.
+    """
     found = [
         (path, get_args(it)) for path, it in annotations_within(of) if get_origin(it) is Literal
     ]
@@ -67,9 +74,10 @@ def literals_digest(of: Any) -> bytes:
 
 
 def replace_unknown_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
-    """Return a result in which each value that its declared `Literal` lacks is an `Unknown`.
+    """Return a result with `Unknown` in place of each value that its declared `Literal` type does not allow.
 
-    `done` has the objects that were visited, by `id`, because a result may contain itself.
+    Such a value comes from a newer version of the machine. `done` has the objects that were visited, by `id`,
+    because a result may contain itself.
     """
     if not any(get_origin(part) is Literal for _, part in annotations_within(of)):
         return value

@@ -1,1 +1,1 @@
-"""The framework's side of `Storage` and `AsyncStorage`: opening a store, and running it as an `Engine`."""
+"""Opens a `Storage` or an `AsyncStorage`, and adapts it to `Engine`, mosaik's internal database interface."""

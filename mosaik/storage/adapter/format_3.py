@@ -1,4 +1,4 @@
-"""The files of a built-in store as 0.13 and 0.14 keep them, which mosaik uses until it converts them.
+"""Access to a built-in store whose files have the old format of mosaik 0.13 and 0.14, until it is converted.
 
 Theory of operation
 -------------------
@@ -33,53 +33,55 @@ _NO_LIMIT: Final = 1 << 62
 
 
 class OldTables(ABC):
-    """The old tables of one backend, and the steps by which its files change their format.
+    """One backend's access to the tables of the old format, and its steps to convert between formats.
 
-    The *copy* is whichever tables are not in force: the new ones in old files, and the other way around.
+    A conversion fills a *copy*, which is the set of tables that is not in use: the new tables during an
+    upgrade, and the old ones during a downgrade.
     """
 
     @abstractmethod
     def metas(self) -> dict[bytes, bytes]:
-        """Return the meta of each log."""
+        """Return the encoded metadata of each log, by the log's key."""
 
     @abstractmethod
     def segments(self, log: bytes, first: int, last: int, limit: int) -> list[tuple[int, bytes]]:
-        """See `Engine.segments`."""
+        """Return the blocks of entries that may hold ``first`` to ``last``; see `Engine.segments`."""
 
     @abstractmethod
     def log_after(self, log: bytes) -> bytes | None:
-        """Return the next greater key of a log that has segments."""
+        """Return the smallest key after ``log`` of a log that has stored entries, or None."""
 
     @abstractmethod
     def commit(self, changes: Sequence[Change]) -> None:
-        """See `Engine.commit`."""
+        """Apply the changes to the old tables in one synced transaction; see `Engine.commit`."""
 
     @abstractmethod
     def new_values(self, first: int, limit: int) -> list[tuple[int, bytes]]:
-        """Return about ``limit`` bytes from the new tables, in the order of their indexes."""
+        """Return about ``limit`` bytes of ``(index, data)`` from the new tables, from index ``first`` on."""
 
     @abstractmethod
     def has_copy(self) -> bool:
-        """Return True if an unfinished conversion has left anything."""
+        """Return True if an unfinished format conversion has left tables or data behind."""
 
     @abstractmethod
     def create_copy(self) -> None:
-        """Create the empty tables of the copy."""
+        """Create the empty tables into which a format conversion copies the data."""
 
     @abstractmethod
     def discard_copy(self) -> None:
-        """Delete the copy durably."""
+        """Durably delete the tables that an unfinished format conversion has filled."""
 
     @abstractmethod
     def switch(self, metas: Mapping[bytes, bytes]) -> None:
-        """In one transaction, put the copy in force and delete the original.
+        """Finish a conversion: in one transaction, switch to the copied tables and delete the original.
 
-        ``metas`` complete a copy in the old tables. 0.14 would take a copy that has them for the store.
+        In a downgrade, ``metas`` has the logs' metadata. It is written only now, because mosaik 0.14 would
+        take an unfinished copy that has metadata for the store itself.
         """
 
 
 def changes_of_values(values: Sequence[tuple[int, bytes]]) -> list[Change]:
-    """Return the changes that store a wrapper's values."""
+    """Return the changes that store the ``(index, data)`` pairs of a `Batch` in the old tables."""
     by_log: dict[bytes, list[tuple[int, bytes]]] = {}
     for index, data in values:
         by_log.setdefault(_log_of(index // WINDOW), []).append((index, data))
@@ -87,7 +89,7 @@ def changes_of_values(values: Sequence[tuple[int, bytes]]) -> list[Change]:
 
 
 class Format3:
-    """The contents of old files: as the logs of an `Engine`, or through the methods of a `Storage`."""
+    """Reads and writes a database in the old format, with the methods of `Engine` and of `Storage`."""
 
     def __init__(self, database: Database[Any], tables: OldTables) -> None:
         self._database: Final = database
@@ -100,11 +102,11 @@ class Format3:
 
     @property
     def has_logs(self) -> bool:
-        """True if the files hold the logs themselves, and not a wrapper's values."""
+        """True if mosaik wrote the logs directly, and not through a custom store that wraps this one."""
         return bool(self.metas) and STATE_KEY not in self.metas
 
     def all_logs(self) -> list[bytes]:
-        """Return the keys of the logs that have a meta or segments."""
+        """Return the keys of the logs that have metadata or entries."""
         found, log = dict.fromkeys(self.metas), self._tables.log_after(b"")
         while log is not None:
             found[log] = None
@@ -158,7 +160,11 @@ class Format3:
         self._database.rewrite()
 
     def _deletion(self, batch: Batch[Any], log: bytes, first: int, last: int) -> Change:
-        """Return the change that deletes a range. The values after one in the middle are written again."""
+        """Return the change that deletes the indexes from ``first`` to ``last``.
+
+        A `Change` can delete only a prefix or a suffix. For a range in the middle, it therefore deletes the
+        suffix, and writes the later values again.
+        """
         if all(index >= first for index, _ in self.segments(log, 0, 0, 1)):
             return Change(log=log, delete_below=last + 1)
         rest = [
@@ -182,6 +188,9 @@ def _log_of(window: int) -> bytes:
 
 
 def _windows(first: int, last: int) -> Iterator[tuple[bytes, int, int]]:
-    """Split a range into ``(log, first, last)`` for each window."""
+    """Split a range of store indexes at each multiple of `WINDOW`, and yield ``(log key, first, last)``.
+
+    The old format keeps each such part under a log key of its own.
+    """
     for window in range(first // WINDOW, last // WINDOW + 1):
         yield _log_of(window), max(first, window * WINDOW), min(last, (window + 1) * WINDOW - 1)

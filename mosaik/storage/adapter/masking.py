@@ -18,7 +18,10 @@ _MIN_LENGTH: Final = 6
 
 
 def secrets_of(url: StorageURL) -> list[str]:
-    """Return a URL's password and masked options, also percent-encoded, the longest first."""
+    """Return the strings to mask for a URL, longest first: its password and possibly secret options.
+
+    Each is listed both as it is and percent-encoded.
+    """
     options = [value for name, value in url.query.items() if not is_harmless(name, value)]
     values = [each for each in (url.password, *options) if len(each) >= _MIN_LENGTH]
     return sorted({*values, *(quote(each, safe="") for each in values)}, key=len, reverse=True)
@@ -32,7 +35,10 @@ def mask_text(text: str, secrets: Sequence[str]) -> str:
 
 
 def mask_error(error: BaseException, secrets: Sequence[str]) -> None:
-    """Mask the arguments of an exception and its causes. A class may keep its text elsewhere."""
+    """Mask the secrets in the ``args`` of an exception and its causes, in place.
+
+    Text that an exception class keeps in other attributes is not masked.
+    """
     for each in with_causes(error):
         with suppress(AttributeError):  # It may be frozen.
             each.args = tuple(mask_text(it, secrets) if type(it) is str else it for it in each.args)

@@ -23,7 +23,10 @@ _CANCEL_TIMEOUT: Final = 5.0
 
 
 class Call(NamedTuple):
-    """A call of a store's method. ``consume`` converts the value for ``result``, on the same thread."""
+    """A call of a store's method, queued for the store's thread.
+
+    That thread runs ``method``, converts the returned value with ``consume``, and sets the future ``result``.
+    """
 
     method: Callable[[], Any]
     consume: Callable[[Any], Any]
@@ -31,7 +34,7 @@ class Call(NamedTuple):
 
 
 class BlockingRunner:
-    """The thread of a `Storage`."""
+    """A dedicated thread that runs the calls of one `Storage` from a queue, in order."""
 
     def __init__(self, name: str) -> None:
         self._calls: SimpleQueue[tuple[Call, Context] | None] = SimpleQueue()
@@ -55,7 +58,10 @@ class BlockingRunner:
 
 
 class LoopRunner:
-    """The thread of an `AsyncStorage`. Its loop also runs between calls, for the driver's own tasks."""
+    """A dedicated thread with an event loop, which runs the calls of one `AsyncStorage`.
+
+    The loop also runs between calls, for the driver's own tasks.
+    """
 
     def __init__(self, name: str) -> None:
         self._loop = asyncio.SelectorEventLoop()

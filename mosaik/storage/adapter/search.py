@@ -1,4 +1,4 @@
-"""Finding the segments of a packed log with nothing but `Storage.read`.
+"""Finding a log's *segments*, the stored blocks of consecutive entries, with nothing but `Storage.read`.
 
 Theory of operation
 -------------------
@@ -36,13 +36,13 @@ _GROWTH: Final = 8
 
 
 class Window(NamedTuple):
-    """The range of a store's indexes that belongs to one log, expressed in the log's indexes.
+    """Searches the range of a store's indexes that belongs to one log. It uses the log's own indexes.
 
     Attributes:
         offset: The store index minus the log index.
         first, end: No segment begins before or after these.
-        last: The last segment began here when the record was written. Anything may have happened since.
-        large_size, large_end: A value that is larger than a segment has at most this many bytes, and
+        last: A hint: where the last segment began when the log's description was last written.
+        large_size, large_end: A value that is larger than a normal segment has at most this many bytes, and
             lies at or before this index.
     """
 
@@ -55,7 +55,7 @@ class Window(NamedTuple):
     large_end: int
 
     def segments(self, first: int, last: int, limit: int) -> list[_Pair]:
-        """See `Engine.segments`."""
+        """Return the segments that may hold ``first`` to ``last``; see `Engine.segments`."""
         start = max(first + 1, self.first)
         if (pair := self.floor(first) or self._next(start, self.end)) is None:
             return []
@@ -89,9 +89,10 @@ class Window(NamedTuple):
         return found
 
     def _last_before_gap(self, pair: _Pair, high: int) -> tuple[_Pair, int]:
-        """Return a segment from ``pair`` on that a gap follows, and the next index that was not read.
+        """Search from the segment ``pair`` towards ``high`` for a segment that is followed by a gap.
 
-        No segment is near ``high``.
+        Return that segment, and the index from which a search for later segments should continue. No segment
+        may begin within `_SPAN` indexes before ``high``.
         """
         low, step = pair[0], 2 * _SPAN
         while high - low > _SPAN:

@@ -46,7 +46,10 @@ _SIZE_HINT: Final = (
 
 
 def would_overwrite(store: StoreThread) -> bool:
-    """Return True if the test would destroy an entry that no earlier test has left."""
+    """Return True if the store has real data at an index that the self-test would overwrite.
+
+    Entries that an interrupted self-test has left there do not count.
+    """
     return any(
         index in range(first, last + 1) and data != _DATA
         for first, last in _SMALL

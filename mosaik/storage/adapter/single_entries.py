@@ -1,4 +1,4 @@
-"""The logs of a `Storage` that is not packed, in which each value is one entry.
+"""The layout of logs in a `Storage` that keeps each entry as its own value, which is the default.
 
 Theory of operation
 -------------------
@@ -49,7 +49,10 @@ _log_codec: Final = MetadataCodec(LogRecord, "log")
 
 
 class SingleEntries:
-    """The logs as of one state record. A commit makes a new instance."""
+    """A view of all logs in a store, which reads their entries and plans their commits.
+
+    It is immutable: each commit makes a new instance.
+    """
 
     def __init__(self, read: Read, url: str, records: dict[bytes, LogRecord]) -> None:
         self._read: Final = read
@@ -58,7 +61,7 @@ class SingleEntries:
 
     @classmethod
     def load(cls, read: Read, url: str, state: State) -> SingleEntries:
-        """Read the records that belong to a state record."""
+        """Load the description of each log, from ``state`` and from the values at reserved store indexes."""
         logs = list(state.logs)
         if state.checksum:
             records = read(RECORDS_START, RECORDS_START + MAX_GROUPS).values()
@@ -105,7 +108,7 @@ class SingleEntries:
         return next(iter(self.segments(log, last, last, 1)), None)
 
     def plan(self, changes: Sequence[Change], state: State) -> tuple[Batch, State, SingleEntries]:
-        """Return the batch that commits changes, and the state record and the logs after it."""
+        """Return the `Batch` that commits the changes, and the `State` and the view of the logs after it."""
         builder = _BatchBuilder(self._records, self._url)
         for change in changes:
             builder.apply(change)
@@ -119,7 +122,7 @@ class SingleEntries:
     def sealed_entries(
         self, values: Sequence[tuple[int, bytes]]
     ) -> Iterator[tuple[bytes, int, bytes]]:
-        """Yield the log, the store index and the bytes of each entry among a batch's values."""
+        """Yield the log key, the store index and the encoded bytes of each entry in `Batch.entries`."""
         keys = {log.window: log.key for log in self._records.values() if log.has_entries}
         for index, data in values:
             if index < RECORDS_START:
@@ -127,7 +130,7 @@ class SingleEntries:
 
 
 class _BatchBuilder:
-    """The changes of one commit, collected for one `Batch`, and the logs as they will be after it."""
+    """Collects the changes of one commit for one `Batch`, and tracks each log's new `LogRecord`."""
 
     def __init__(self, logs: dict[bytes, LogRecord], url: str) -> None:
         self.logs = dict(logs)
@@ -139,7 +142,7 @@ class _BatchBuilder:
         self._url = url
 
     def apply(self, change: Change) -> None:
-        """Add one change."""
+        """Add the deletions and writes of one log's `Change` to the batch."""
         self.changed.setdefault(change.log, self.logs.get(change.log))
         log = self.logs.pop(change.log, None) or self._new_log(change.log)
         if change.drop:
@@ -159,7 +162,11 @@ class _BatchBuilder:
             self.logs[log.key] = log
 
     def finish(self, state: State) -> State:
-        """Add the records of the changed logs to the batch, and return the state record with them."""
+        """Add the `LogRecord` of each changed log to the batch, and return the updated ``state``.
+
+        The first records are kept within ``state``. The others are stored as entries, and ``state`` has their
+        checksum.
+        """
         inline = [log for log in state.logs if log.key not in self.changed]
         checksum = state.checksum
         for key, old in self.changed.items():

@@ -19,7 +19,7 @@ _MAX_BAD_CALLS: Final = 2
 
 
 class SizeMethod:
-    """`HasSize.size` for one opening of a store."""
+    """Calls an open store's ``size()``, and stops calling it after two slow or failed calls in a row."""
 
     def __init__(self, store: StoreThread) -> None:
         self._store: Final = store

@@ -1,4 +1,4 @@
-"""The state record that mosaik keeps in a `Storage`, and the division of the store's indexes."""
+"""The *state record*, which is the value of `Storage.state`, and how logs share a store's indexes."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ RECORDS_START: Final = 1 << 62
 
 
 class LogRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The record of one log in a store that is not packed. No two logs have the same ``slot``.
+    """The stored description of one log, in a store that keeps each entry as its own value.
 
-    ``meta`` is `Change.meta`, or empty. ``offset`` is the store index minus the log index. The store
-    holds the log indexes from ``first`` to ``last``; ``last`` is less than ``first`` if it holds none.
+    ``slot`` is a number that is unique to the log, and determines where this record is stored. ``meta`` is
+    the log's encoded metadata, or empty. ``offset`` is the store index minus the log index. The store holds
+    the log indexes from ``first`` to ``last``; ``last`` is less than ``first`` if it holds none.
     """
 
     key: bytes
@@ -39,15 +40,16 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class State(msgspec.Struct, frozen=True, array_like=True):
-    """The state record.
+    """The decoded state record of a store.
 
     Attributes:
-        name: A random name for the sidecar files of a store without a path.
-        epoch: See `HasEpoch.last_write_epoch`.
-        revision: Counts the batches, so that each changes the record. A database may skip a write,
-            and its sync, if no byte changes.
-        logs: The records in the first slots. A packed store keeps them after this struct instead.
-        checksum: The sum of the checksums of all other records.
+        name: A random name, after which mosaik names its own files for a store without a path.
+        epoch: How often the store had been opened at the last commit; see `HasEpoch.last_write_epoch`.
+        revision: Counts the batches, so that each changes the record. A database may skip a write, and its
+            sync, if no byte changes.
+        logs: The descriptions of the first logs. A store that sets ``packed`` keeps them after this struct
+            instead.
+        checksum: The sum of the checksums of the other logs' descriptions, which are stored as entries.
     """
 
     name: str
@@ -58,7 +60,11 @@ class State(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ConditionalState(State, frozen=True):
-    """The state record of a conditional store. The decoder of `State` skips the opener's id."""
+    """The state record of a store that sets ``conditional = True``, whose writes are compare-and-swap.
+
+    ``opener`` is a random id of the connection that wrote the record, so that two connections never write
+    equal records. Decoding the record as a `State` skips that field.
+    """
 
     opener: bytes = b""
 
@@ -68,5 +74,8 @@ conditional_codec: Final = MetadataCodec(ConditionalState, "store's state")
 
 
 def record_checksum(record: bytes) -> int:
-    """Return a checksum that is never 0, so that a sum of 0 means that there are no records."""
+    """Return the checksum of a log's encoded description.
+
+    It is never 0, so that a sum of 0 means that there are no such descriptions.
+    """
     return crc32(record) + 1

@@ -12,7 +12,10 @@ _HEAD_SIZE: Final = 8
 
 
 def has_head(path: Path) -> bool | None:
-    """Return False if a write-ahead log is empty or begins with zeros, and None if it cannot be read."""
+    """Return True if a write-ahead log begins with data, and False if it is empty or begins with zeros.
+
+    Return None if the file cannot be read.
+    """
     try:
         with path.open("rb", buffering=0) as file:
             return any(file.read(_HEAD_SIZE))

@@ -29,7 +29,10 @@ from mosaik._system.syncs import copy_synced, rename_synced, sync_directory
 
 
 class SavedCopy(ABC):
-    """A saved copy, which may not exist. While incomplete it is named ``staging``, in the same directory."""
+    """Manages a safety copy of a database's files at ``path``, made before crash recovery can drop data.
+
+    The copy need not exist. While it is incomplete, it is named ``staging``, in the same directory.
+    """
 
     def __init__(self, path: Path, staging: Path) -> None:
         self.path = path

@@ -38,9 +38,10 @@ def backup_path(location: str | os.PathLike[str], peer: bytes) -> Path:
 async def write_backup(
     path: Path, pieces: AsyncIterator[bytes], report: Callable[[int], None] | None = None
 ) -> int:
-    """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at all.
+    """Write a backup to a new file with mode 0600, and return its size in bytes.
 
-    Until then, it is a draft; see `mosaik._system.drafts`. Returns its size in bytes.
+    The file appears complete and synced, or not at all. Until then it has a temporary name; see
+    `mosaik._system.drafts`.
     """
     partial = draft_of(path)
     sharer = sharer_of(asyncio.get_running_loop())

@@ -17,7 +17,7 @@ _MILLISECOND: Final = timedelta(milliseconds=1)
 
 
 class Moment(NamedTuple):
-    """The index of an entry, and its log time in Unix milliseconds."""
+    """The index of a log entry, and its timestamp in Unix milliseconds."""
 
     index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     time_ms: int
@@ -27,7 +27,7 @@ class Moment(NamedTuple):
         return _EPOCH + self.time_ms * _MILLISECOND
 
     def is_after(self, point: Point) -> bool:
-        """Return True if ``point`` does not include this entry."""
+        """Return True if this entry comes after ``point``, which is an index or a time."""
         return self.index > point if isinstance(point, int) else self.time > point
 
     def is_before(self, point: Point) -> bool:
@@ -44,12 +44,15 @@ def format_time(time: datetime) -> str:
 
 
 def format_point(point: Point) -> str:
-    """Return a point as a message names it."""
+    """Format a log index or a time for an error message."""
     return f"index {point}" if isinstance(point, int) else format_time(point)
 
 
 def parse_point(value: object) -> Point:
-    """Return the point that an index, a `datetime` or the text of either names, or raise `ConfigError`."""
+    """Convert a log index, a `datetime` with a time zone, or the text of either to a `Point`.
+
+    Raise `ConfigError` for any other value.
+    """
     point = value
     if isinstance(value, str):
         try:
@@ -72,10 +75,10 @@ def parse_point(value: object) -> Point:
 
 
 def require_retained(point: Point, first: Moment, last: Moment, current_ms: int = 0) -> None:
-    """Raise `NotRetained` unless a history from ``first`` to ``last`` has the state at ``point``.
+    """Raise `NotRetained` unless ``point`` lies within the stored entries from ``first`` to ``last``.
 
-    ``current_ms`` is a time at which ``last`` was known to be the newest entry. After both, the group may
-    have had commands that the history lacks.
+    ``current_ms`` is a time at which ``last`` was known to be the newest entry, so a time up to then is
+    accepted too. After that, the group may have had commands that were not stored.
     """
     if first.is_after(point):
         remedy = "use a backup that is older or was made with --history, or a continuous backup"

@@ -50,12 +50,12 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     """The record of which store holds one log. The field names are the keys of the JSON file.
 
     Attributes:
-        key: The group key's lineage, in hex.
+        key: The group key's identifier, in hex, which stays the same when the key is rotated.
         machine: The state machine's signature.
         url: Where the store was last opened; see `mosaik.storage.location`.
-        progress: A lower bound on the log's incarnation, its term, and its last index in that term.
-        reset: The log was reset or the node left the group, so any store is accepted at the next
-            join.
+        progress: A lower bound on how far the log has got, by which an older copy is detected: the number of
+            times that it was erased on purpose, its term, and its last index in that term.
+        reset: The log was reset or the node left the group, so any store is accepted at the next join.
     """
 
     format: Literal[1, 2]
@@ -69,10 +69,12 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class MoveRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An unfinished move between two locations; `mosaik.admin.move` explains the phases.
+    """The record of an unfinished move of a node's logs from the store ``source`` to ``target``.
+
+    `mosaik.admin.move` explains the phases.
 
     Attributes:
-        source_digest: Covers the source's own id, and its logs as they were copied.
+        source_digest: A hash of the source's own id, and of its logs as they were copied.
         target_id: The id of the store that the move found empty, in hex.
     """
 
@@ -84,7 +86,7 @@ class MoveRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class _Listing:
-    """The file names of one manifest, shared by its open logs so that each does not list the others.
+    """A cache of the file names in a manifest directory, so that each open log need not list it again.
 
     ``names`` is complete for the directory's inode and modification time in ``stamp``, but some of the
     files may have been removed.
@@ -118,12 +120,12 @@ class Manifest:
         return self._read(self._path(identity.key.hex(), identity.components.get("machine", "")))
 
     def with_key(self, key: bytes) -> list[ManifestEntry]:
-        """Return the entries of all logs with this key lineage; raises like `get`."""
+        """Return the entries of all logs whose group key has the identifier ``key``. Raises like `get`."""
         entries = map(self._read, self._files(f"{key.hex()[:32]}-"))
         return [entry for entry in entries if entry is not None]
 
     def entries(self) -> list[ManifestEntry]:
-        """Return all readable entries. A corrupt one stops only its own group."""
+        """Return all readable entries. A corrupt one is skipped, so that it stops only its own group."""
         found: list[ManifestEntry] = []
         for path in self._files(""):
             with suppress(UnexpectedStore):
@@ -151,7 +153,7 @@ class Manifest:
             rename_synced(draft, path)
 
     def restore(self, entry: ManifestEntry) -> list[Path]:
-        """Write an entry again unless its file still holds it. Return the file if it was written."""
+        """Write an entry again if its file is lost or differs. Return a list with the file if so."""
         path = self._path(entry.key, entry.machine)
         with suppress(UnexpectedStore):
             if self._read(path) == entry:
@@ -164,7 +166,7 @@ class Manifest:
         self._remove(self._path(entry.key, entry.machine))
 
     def mark_reset(self, entry: ManifestEntry) -> None:
-        """Allow the entry's group to start with an empty log, once."""
+        """Record that a log was given up on purpose, so that its group may once start with an empty log."""
         if not entry.reset:
             self.put(msgspec.structs.replace(entry, reset=True))
 
@@ -178,7 +180,7 @@ class Manifest:
             self.remove(entry)
 
     def mark_copied(self, logs: Iterable[LogIdentity]) -> None:
-        """Record durably that another store may hold these logs at their present progress."""
+        """Record durably that these logs were copied, so that another store may be just as up to date."""
         marks = [self._mark(each) for each in logs if self.get(each) is not None]
         with _translate_errors(self._directory, "written"):
             for mark in marks:
@@ -188,12 +190,15 @@ class Manifest:
                 sync_directory(self._directory)
 
     def is_copied(self, identity: LogIdentity) -> bool:
-        """Return True from `mark_copied` until `unmark_copied`."""
+        """Return True if another store may hold an up-to-date copy of this log; see `mark_copied`."""
         with _translate_errors(self._directory, "read"):
             return exists(self._mark(identity))
 
     def unmark_copied(self, identity: LogIdentity) -> None:
-        """Remove the mark once the entry is ahead of every copy. A mark that stays does no harm."""
+        """Remove the record that a log was copied, once its recorded progress is ahead of every copy.
+
+        A failure is ignored, because a record that stays does no harm.
+        """
         with suppress(OSError):
             self._mark(identity).unlink()
 
@@ -211,7 +216,7 @@ class Manifest:
                     path.touch(0o600, exist_ok=False)
 
     def is_configured(self, entry: ManifestEntry) -> bool:
-        """Return what `set_configured` has recorded, or False."""
+        """Return True if it is recorded that the configuration, and not the program, chose a log's store."""
         with _translate_errors(self._directory, "read"):
             return exists(self._configured_mark(entry))
 
@@ -235,7 +240,7 @@ class Manifest:
         return ""
 
     def remove_name(self, identity: LogIdentity) -> None:
-        """Forget the name of a log that is deleted. A name that stays does no harm."""
+        """Delete the recorded group name of a deleted log. A failure is harmless, and is ignored."""
         with suppress(StorageUnavailable, OSError):
             for path in self._name_files(identity):
                 path.unlink()
@@ -244,7 +249,7 @@ class Manifest:
         return self._files(f"{self._mark(identity).stem}.", _NAME)
 
     def move(self) -> MoveRecord | None:
-        """Return the record of the unfinished move, if there is one."""
+        """Return the record of an unfinished move of the logs to another store, or None."""
         if (content := _content_of(self.move_path)) is None:
             return None
         try:
@@ -259,12 +264,12 @@ class Manifest:
         return msgspec.structs.replace(record, source=source, target=target)
 
     def put_move(self, record: MoveRecord) -> None:
-        """Write the record of a move durably."""
+        """Durably write the record of an unfinished move of the logs to another store."""
         source, target = self._stored(record.source), self._stored(record.target)
         self._write(self.move_path, msgspec.structs.replace(record, source=source, target=target))
 
     def remove_move(self) -> None:
-        """Delete the record of a move durably."""
+        """Durably delete the record of an unfinished move of the logs to another store."""
         self._remove(self.move_path)
 
     def _remove(self, path: Path) -> None:
@@ -298,7 +303,7 @@ class Manifest:
 
     @contextmanager
     def _adding(self, name: str) -> Generator[None]:
-        """Keep the listing complete while the block creates or replaces a file."""
+        """Add ``name`` to the cached directory listing after the ``with`` block has written that file."""
         listing = self._listing
         with listing.lock:
             known, listing.stamp = listing.stamp, None

@@ -1,6 +1,7 @@
-"""The data directory's record of a group's *floor*: the first generation of its key that is still valid.
+"""The data directory's record of the oldest generation of a group's key that is still valid, the *floor*.
 
-The record is an empty directory with the floor as its name. The highest one counts, so it never decreases.
+Each rotation of the key makes a new generation. The record is an empty directory with the floor as its name.
+The highest one counts, so the floor never decreases.
 """
 
 import os
@@ -13,7 +14,10 @@ from mosaik.primitives.ids import FAMILY_SIZE
 
 
 class KeyFloor:
-    """The record of one group. Its methods block, and raise `StorageUnavailable`."""
+    """Reads and raises the number of the oldest valid generation of one group's key.
+
+    Its methods block, and raise `StorageUnavailable`.
+    """
 
     def __init__(self, data_dir: Path, group: bytes) -> None:
         # The family outlasts a change of the group's parameters.

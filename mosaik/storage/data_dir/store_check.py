@@ -1,4 +1,4 @@
-"""The check that keeps a node from starting an empty log by accident.
+"""The check that keeps a node from starting with an empty or outdated log, as with a wrong storage URL.
 
 Theory of operation
 -------------------
@@ -94,7 +94,10 @@ def _host(where: object) -> str:
 
 
 def open_unrecorded(where: str | StorageURL | AnyStorage, *, peer: bytes) -> Store:
-    """Open the store of a node without a data directory."""
+    """Open the store of a node that has no data directory, and so no record of where its logs are.
+
+    The only check is that the store's path does not lead through a dangling symbolic link.
+    """
     if not _host(where):
         probe = probe_storage(where, peer=peer, data_dir=None)
         if probe is not None and probe.dangling:
@@ -103,9 +106,10 @@ def open_unrecorded(where: str | StorageURL | AnyStorage, *, peer: bytes) -> Sto
 
 
 class StoreCheck:
-    """Checks that a log is in the store that the data directory's manifest records for it.
+    """Checks that a log is in the store that the node used last time.
 
-    While the log is open, this object also keeps the log's manifest entry up to date.
+    The data directory's manifest has an entry for each log, which records that store and the log's progress.
+    While the log is open, this object also keeps that entry up to date.
     """
 
     def __init__(self, data_dir: Path, identity: LogIdentity, location: str = "") -> None:
@@ -120,11 +124,14 @@ class StoreCheck:
 
     @property
     def _url(self) -> str:
-        """The configured store, as messages name it."""
+        """The URL of the configured store without credentials, for error messages."""
         return shown_location(self._location)
 
     def open(self, where: str | StorageURL | AnyStorage) -> Store:
-        """Open a store, given as a name, a URL or an instance; create it only if no log is expected."""
+        """Open a store, given as a name, a URL or an instance.
+
+        A missing store is created only if the data directory has no record of a log that it should hold.
+        """
         data_dir, peer = self._manifest.data_dir, self._identity.peer
         # This refuses an earlier format before an engine opens, and may rewrite, the store's files.
         self._manifest.get(self._identity)
@@ -138,7 +145,7 @@ class StoreCheck:
                 return open_storage(where, peer=peer, data_dir=data_dir)
 
     def require_log(self, store: Store) -> None:
-        """Refuse a store that lacks the log, unless the log is new or was reset."""
+        """Raise `UnexpectedStore` if the store lacks the log, unless the log is new or was reset."""
         if self._probe is None:
             self._location = store.shared.location
             self._refuse_source_of_move()
@@ -159,7 +166,7 @@ class StoreCheck:
             raise self._refusal(entry, found, copy=not store.logs())
 
     def require_expected(self, log: GroupLog[Any]) -> None:
-        """Refuse a log that is another replica's, or an older copy of the expected one."""
+        """Raise `UnexpectedStore` if the log is another replica's, or older than the one this node had."""
         if log.hard_state.is_unfinished_copy and log.last_id.index:
             found = f"{self._url} is incomplete: `mosaik log copy` or `restore` was interrupted"
             raise UnexpectedStore(
@@ -172,7 +179,7 @@ class StoreCheck:
             raise self._refusal(expected, f"{self._url} holds {problem}", occupied=True)
 
     def accept(self, log: GroupLog[Any]) -> None:
-        """Refuse a log that is not the expected one; record it otherwise."""
+        """Check a log with `require_expected`, and then record its store in the data directory."""
         self.require_expected(log)
         self._unrestored.discard(self._identity.group)
         expected, found = self._manifest.get(self._identity), self._entry_for(log)
@@ -210,7 +217,7 @@ class StoreCheck:
                 )
 
     def record_name(self, name: str) -> None:
-        """Record the name of an accepted log's group, if it has one. A failure is only logged."""
+        """Record the group's name in the data directory, after `accept`. A failure is only logged."""
         if not name or self._recorded is None:
             return
         try:
@@ -219,12 +226,12 @@ class StoreCheck:
             _logger.warning("group %s: %s", short(self._identity.group), error)
 
     def record_choice(self, *, is_configured: bool) -> None:
-        """Record whether the configuration chose the store of an accepted log."""
+        """Record whether the configuration, and not ``with_log_storage``, chose the log's store."""
         if self._recorded is not None:
             self._manifest.set_configured(self._recorded, is_configured=is_configured)
 
     def record(self, log: GroupLog[Any]) -> None:
-        """Record an expected log's location and progress durably, or raise."""
+        """Record the log's store and progress durably in the data directory, or raise `StorageError`."""
         entry = self._entry_for(log)
         old = self._recorded or self._manifest.get(self._identity)
         if old is not None and old.store == entry.store:  # A suspect tail lowers no bound.
@@ -233,7 +240,10 @@ class StoreCheck:
         self._recorded = entry
 
     def record_write(self, log: GroupLog[Any]) -> None:
-        """Make the copies of a log stale if a write has advanced it. If this raises, it must not count."""
+        """After a write to a log that was copied to another store, record the log's new progress.
+
+        The copy is then recognized as outdated. If this raises, the write must not be acknowledged.
+        """
         old = self._recorded
         if self.is_copied and old is not None and self._entry_for(log).progress > old.progress:
             self.record(log)
@@ -241,7 +251,10 @@ class StoreCheck:
             self.is_copied = False
 
     def refresh(self, log: GroupLog[Any]) -> None:
-        """Record the log's progress. A failure is only logged, because the old entry stays true."""
+        """Update the log's progress in the data directory.
+
+        A failure is only logged, because the recorded progress is a lower bound, and so stays true.
+        """
         if (old := self._recorded) is None or log.store.poisoned is not None:
             return
         try:
@@ -253,14 +266,14 @@ class StoreCheck:
             _logger.warning("group %s: %s", short(self._identity.group), error)
 
     def restore(self) -> list[Path]:
-        """Write the open log's entry again if it was lost; see `Manifest.restore`."""
+        """Write the data directory's record of the log again if it was lost. Return the files written."""
         return self._manifest.restore(self._recorded) if self._recorded is not None else []
 
     def adopt(self, where: str, log: GroupLog[Any]) -> None:
         """Make sure that the node will accept a log that was just restored into the store ``where``.
 
-        An entry that accepts it already is kept, so that a trial restore does not lock the node out of
-        its store.
+        If the data directory's record of the log accepts it already, the record is kept, so that a trial
+        restore does not lock the node out of its real store.
         """
         probe = probe_storage(where, peer=self._identity.peer, data_dir=self._manifest.data_dir)
         self._location = probe.url if probe else location_of(where)
@@ -272,7 +285,10 @@ class StoreCheck:
         self._unrestored.discard(self._identity.group)
 
     def release(self) -> None:
-        """Stop expecting the log. Call this before deleting it, so that a crash in between does no harm."""
+        """Record that the log is given up on purpose, so that the node may later start without it.
+
+        Call this before deleting the log, so that a crash in between does no harm.
+        """
         if self._recorded is not None:
             self._manifest.mark_reset(self._recorded)
             self._manifest.remove_name(self._identity)
@@ -280,7 +296,11 @@ class StoreCheck:
             self._recorded = None
 
     def _entry(self) -> ManifestEntry | None:
-        """Return the log's entry, or else that of a log with its key that this store should hold."""
+        """Return the data directory's record of this log, or None.
+
+        If there is no current one, prefer the record of another log with the same group key that this store
+        should hold.
+        """
         own = self._manifest.get(self._identity)
         if (own is not None and not own.reset) or not _has_location(self._url):
             return own
@@ -316,7 +336,7 @@ class StoreCheck:
             raise moved_away_error(self._manifest, move)
 
     def _permit_creation(self, probe: Probe) -> None:
-        """Raise unless the missing store may be created."""
+        """Raise `UnexpectedStore` if the missing store must not be created, as when it should hold a log."""
         own = self._entry()
         # A new group must not create the store in place of one that holds other groups' logs.
         entries = [own] if own is not None else self._entries_here()
@@ -331,7 +351,10 @@ class StoreCheck:
             self._refuse_unlisted_stores()
 
     def _refuse_unlisted_stores(self) -> None:
-        """Refuse a new log if the manifest was lost, and another store may hold the real one."""
+        """Raise if another store in the data directory may hold this log, although no record says so.
+
+        That happens if the data directory's manifest, which records the store of each log, was lost.
+        """
         data_dir = self._manifest.data_dir
         own = self._probe.watermark if self._probe is not None else None
         with _lock_of(data_dir):
@@ -373,11 +396,11 @@ class StoreCheck:
         occupied: bool = False,
         foreign: bool = False,
     ) -> UnexpectedStore:
-        """Build the error with the remedies that work in this situation.
+        """Return the error for a store that lacks the expected log, with advice that fits the situation.
 
-        With ``copy``, the configured store can be the target of `mosaik log copy`. An ``occupied`` one
-        holds another log of the group. A ``foreign`` one belongs to another node, so it must not be
-        reset.
+        ``found`` says what is there instead. With ``copy``, the configured store can be the target of `mosaik
+        log copy`. An ``occupied`` one holds another log of the group. A ``foreign`` one belongs to another
+        node, so it must not be reset.
         """
         expected = shown_location(entry.url)
         option = f"--data-dir {quote(str(self._manifest.data_dir))}"
@@ -423,7 +446,7 @@ class StoreCheck:
 
 
 def moved_away_error(manifest: Manifest, move: MoveRecord) -> UnexpectedStore:
-    """Return the error for the use of a store whose move is committed, but not finished."""
+    """Return the error for opening the old store after an unfinished move has switched to the new one."""
     source, target = shown_location(move.source), shown_location(move.target)
     found = f"the logs of {source} were moved to {target}"
     return UnexpectedStore(
@@ -462,7 +485,10 @@ def _groups_with_entries(path: Path) -> set[bytes]:
 
 
 def _has_location(url: str) -> bool:
-    """Return False for a `Storage` instance without a path: all instances of its class have one URL."""
+    """Return False if a URL has neither a path nor a host, and so does not identify one store.
+
+    That is the case for a `Storage` instance without a path: all instances of its class have the same URL.
+    """
     try:
         parsed = StorageURL.parse(url)
     except ConfigError:
@@ -492,7 +518,10 @@ def _is_durable(store: Store | LogHost) -> bool:
 
 
 def _may_hold(store: Store, identity: LogIdentity, entry: ManifestEntry | None) -> bool:
-    """Return False only if the store certainly has no log with this key and the entry's machine."""
+    """Return False only if the store certainly has no log with this group key and state machine.
+
+    The state machine may be that of ``identity``, or the one recorded in ``entry``.
+    """
     try:
         shared = store.shared
         logs = [identity] if shared.has_log(identity.group) else shared.logs_with_key(identity.key)
@@ -526,7 +555,10 @@ def _difference(expected: ManifestEntry, found: ManifestEntry, *, suspect: bool)
 
 
 def _archive_watermark(watermark: Path | None) -> None:
-    """Rename the watermark of a missing store that was reset. Otherwise the new store would be refused."""
+    """Rename the file that records what a missing store had acknowledged, after its logs were reset.
+
+    Otherwise the new, empty store would be refused for having lost that data.
+    """
     if watermark is None:
         return
     try:

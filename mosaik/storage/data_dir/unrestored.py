@@ -1,7 +1,7 @@
-"""The data directory's record of the groups that a restored backup knew, but did not hold.
+"""The data directory's record of the groups that a backed-up node had, but whose logs were not restored.
 
 Each is an empty directory in ``unrestored``, with the group's id as its name. While it exists, the node
-creates no log for that group. Everything here blocks.
+creates no empty log for that group. Everything here blocks.
 """
 
 import os
@@ -20,7 +20,7 @@ from mosaik.storage.data_dir.manifest import Manifest
 
 
 class Unrestored:
-    """The record of one data directory. Its methods raise `StorageUnavailable`."""
+    """The set of groups whose logs still await a restore. Its methods raise `StorageUnavailable`."""
 
     def __init__(self, data_dir: Path) -> None:
         self.path: Final = data_dir / "unrestored"
@@ -40,7 +40,7 @@ class Unrestored:
                 path.rmdir()
 
     def refuse(self, group: bytes) -> None:
-        """Raise `UnexpectedStore` if the group is recorded."""
+        """Raise `UnexpectedStore` if the group's log still awaits a restore, so it cannot start empty."""
         if paths := self._find(group):
             raise UnexpectedStore(
                 f"the node that was backed up had the group {short(group)}, but its log was not restored. "

@@ -66,10 +66,11 @@ _MAX_CHECKSUM: Final = (1 << 32) - 1
 
 
 class BatchPlan(msgspec.Struct, frozen=True, gc=False):
-    """The effect of a valid batch.
+    """The result of validating a batch: the change for the database, and the log's state after the commit.
 
-    If it removes entries from the end, ``lowered_mark`` is the mark to write before the commit: the
-    last entry that remains, with the metadata's current revision. Otherwise it is None.
+    If the batch removes entries from the end, ``lowered_mark`` must be written to the watermark (the file
+    that records how far the log was acknowledged) before the commit, so that the removal is not taken for a
+    loss. It names the last entry that remains, with the metadata's current revision. Otherwise it is None.
     """
 
     change: Change
@@ -127,7 +128,10 @@ def plan_batch(
 
 
 def _plan_plain_append(batch: WriteBatch[Any], state: LogState, log: bytes) -> BatchPlan | None:
-    """Plan a batch that only continues the last term of an intact log. Return None for any other."""
+    """Plan the common kind of batch: one that only appends entries of the current term to an intact log.
+
+    Return None for any other batch.
+    """
     is_intact = state.suspect is None and not state.has_corrupt_tail and not state.faulty_index
     if not is_intact or batch != WriteBatch(entries=batch.entries):
         return None
@@ -194,7 +198,7 @@ class _Draft:
     # -- The fields of a batch, in the order of application ----------------------------------------
 
     def replace(self, new: HardState, *, emptied: bool) -> None:
-        """Replace the hard state, and enforce Raft's safety rules for it."""
+        """Replace the persistent Raft state, such as the term and vote, and enforce Raft's safety rules."""
         old = self.hard_state
         if new == old:
             return
@@ -232,7 +236,10 @@ class _Draft:
         self.record_is_current = False
 
     def keep_suspect(self, before: LogState) -> None:
-        """Keep the suspect range beyond an installed snapshot. This replica may have acknowledged it."""
+        """Remember which corrupt or missing entries lie beyond a snapshot that has replaced the log.
+
+        This replica may have acknowledged those entries, so it must not forget that they existed.
+        """
         old, new = before.hard_state, self.hard_state
         is_same_replica = (old.store, old.incarnation) == (new.store, new.incarnation)
         if is_same_replica and before.suspect and before.suspect.end > self.last_id.index:
@@ -314,7 +321,11 @@ class _Draft:
         self._segments = [segment for segment in self._segments if segment.last > up_to]
 
     def keep_later_entries(self, before: LogState, reset_to: LogId) -> None:
-        """Limit a reset to the entries that the batch replaces, if the later ones are still suspect."""
+        """Keep the stored entries after a corrupt one when the batch resets the log to an earlier index.
+
+        The reset then removes only the entries that the batch replaces. The later ones may have been
+        acknowledged, and no other replica may have them.
+        """
         last = self.last_id
         # A snapshot that ends among the readable entries conflicts with them, and so with all later ones.
         follows_readable = reset_to.index >= before.last_id.index
@@ -384,7 +395,7 @@ class _Draft:
         return following.previous == last.checksum
 
     def _has_intact(self, first: int, last: int) -> bool:
-        """Return True if an entry of this range is readable. The range may go far beyond the segments."""
+        """Return True if any entry of this range is readable. The range may end far beyond the stored log."""
         stored_end = max((valid_prefix(*each)[1] for each in self._read(last, last, 1)), default=0)
         return next(read_valid(self._read, first, min(last, stored_end)), None) is not None
 
@@ -409,7 +420,7 @@ class _Draft:
         self.record_is_current = False
 
     def _prune_boundary(self, up_to: int) -> tuple[int, int]:
-        """Return the term and checksum of the last entry to prune, and set which segments to delete."""
+        """Return the term and checksum of the last entry to prune, and note which stored data to delete."""
         entries = self._entries
         if entries and up_to >= entries[0].index:
             self._delete_below = entries[0].index
@@ -429,7 +440,10 @@ class _Draft:
         return entry.term, entry.checksum
 
     def _prune_corrupt(self, included: LogId) -> tuple[int, int]:
-        """Do the same for the snapshot's last entry, which cannot be read."""
+        """Prepare a prune up to the snapshot's last entry, ``included``, when that entry cannot be read.
+
+        Return the entry's term and checksum, which the snapshot supplies.
+        """
         self._delete_below = included.index + 1
         # A segment that this batch rewrites is stored after the deletion, and needs no second copy.
         if all(segment.first > included.index for segment in self._segments):
@@ -438,7 +452,10 @@ class _Draft:
 
 
 def _validate_runs(runs: Sequence[Run], state: LogState) -> list[tuple[int, int]]:
-    """Check that the runs continue the log, and return the new term starts."""
+    """Check that runs (groups of consecutive entries) continue the log in index, checksum, term and time.
+
+    Return the ``(first index, term)`` of each term that begins among them.
+    """
     term, index, checksum = state.last_id
     time = state.last_time_ms
     starts: list[tuple[int, int]] = []
@@ -465,7 +482,11 @@ def _validate_runs(runs: Sequence[Run], state: LogState) -> list[tuple[int, int]
 
 
 def _check_incarnation(old: HardState, new: HardState) -> None:
-    """Check that the incarnation never decreases, and that it never retracts its cluster, term or vote."""
+    """Check that a replica's new persistent state does not take back its cluster id, term or vote.
+
+    Only a new incarnation may do that. The incarnation counts how often the replica has erased its log on
+    purpose, and it must never decrease.
+    """
     if new.incarnation < old.incarnation:
         raise _BatchError(f"the incarnation goes back from {old.incarnation} to {new.incarnation}")
     if new.incarnation > old.incarnation:

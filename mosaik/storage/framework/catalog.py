@@ -1,6 +1,7 @@
 """Read access to a store's logs by group id, whether or not they are open.
 
-The catalog combines the metadata in the engine with the marks in the watermark. It never writes.
+The catalog combines the metadata in the engine with the watermark, a separate file that holds a *mark* for
+each log: its last acknowledged entry and metadata revision. The catalog never writes.
 """
 
 from collections.abc import Sequence
@@ -38,7 +39,7 @@ from mosaik.storage.framework.state import LogSlot, LogState, term_at
 
 
 class LogCatalog:
-    """The logs of one store."""
+    """Finds the logs of one store, reads their metadata and plans their repairs. It never writes."""
 
     def __init__(self, engine: Engine, watermark: Watermark | None, url: str) -> None:
         self.engine = engine
@@ -49,13 +50,16 @@ class LogCatalog:
         self._by_key: dict[bytes, list[bytes]] | None = None
 
     def groups(self) -> list[bytes]:
-        """Return the group ids of the stored logs, then the ids of lost logs that the watermark lists."""
+        """Return the group ids of the stored logs, then those of logs that were acknowledged but are lost."""
         stored = [key for key in self.engine.logs() if key != STORE_KEY]
         marked = self._watermark.logs if self._watermark is not None else []
         return [*stored, *sorted(key for key in {*marked} - {*stored} if self.mark(key) != Mark())]
 
     def mark(self, group: bytes) -> Mark:
-        """Return a log's mark, which is empty if the store has no watermark."""
+        """Return a log's last acknowledged entry and metadata revision, as the watermark file records them.
+
+        The result is an empty `Mark` if the store has no watermark file.
+        """
         return self._watermark.mark(group) if self._watermark is not None else Mark()
 
     def find(self, group: bytes) -> LogMetadata | None:
@@ -77,7 +81,10 @@ class LogCatalog:
         return self.find(group) or log_metadata_codec.decode(b"", url=self._url)
 
     def identity(self, group: bytes) -> LogIdentity:
-        """Return a log's identity. Errors name the group, as the caller may be opening another one."""
+        """Return which group and node a log belongs to. Raise `CorruptEntry` if its metadata is unreadable.
+
+        The error names the group, because the caller may be opening the log of another group.
+        """
         try:
             return self.get(group).identity
         except CorruptEntry as error:
@@ -85,7 +92,10 @@ class LogCatalog:
             raise CorruptEntry(error.index, reason, url=self._url) from error
 
     def with_key(self, key: bytes) -> list[LogIdentity]:
-        """Return the identities of the logs with this key lineage; raises like `identity`."""
+        """Return the identities of the logs whose group key has the identifier ``key``.
+
+        Raise `CorruptEntry` if a log's metadata is unreadable.
+        """
         if self._by_key is None:
             identities = [self.identity(group) for group in self.groups()]
             self._by_key = {}
@@ -95,7 +105,7 @@ class LogCatalog:
         return [each.identity for each in found if each is not None and each.identity.key == key]
 
     def expect(self, identity: LogIdentity) -> None:
-        """Make `with_key` look for a log. Call this before writing the log's first metadata."""
+        """Add a new log to the cached index that `with_key` searches. Call this before creating the log."""
         if self._by_key is not None:
             groups = self._by_key.setdefault(bytes(identity.key), [])
             if identity.group not in groups:
@@ -105,7 +115,11 @@ class LogCatalog:
         return partial(self.engine.segments, group)
 
     def state(self, metadata: LogMetadata, *, unchecked: bool = False) -> LogState:
-        """Recover a log's state. With ``unchecked``, ignore the watermark and any entry marked faulty."""
+        """Rebuild a log's in-memory state from its metadata and its last stored entries.
+
+        With ``unchecked``, do not check that all acknowledged entries are present, and do not end the log at
+        an entry that the metadata records as corrupt.
+        """
         group = metadata.identity.group
         mark = Mark() if unchecked else self.mark(group)
         if unchecked:
@@ -114,7 +128,10 @@ class LogCatalog:
         return recover(metadata, self.segments(group), last_segment, mark, url=self._url)
 
     def find_unused(self, identity: LogIdentity) -> bytes | None:
-        """Return the id of an unused log with this key and machine, but other parameters or validators."""
+        """Return the group id of a never-used log with this key and state machine but other group settings.
+
+        Return None if there is no such log, or if ``identity`` has a log already.
+        """
         if self.find(identity.group) is not None:
             return None
         for stored in self.with_key(identity.key):
@@ -125,9 +142,11 @@ class LogCatalog:
         return None
 
     def check_new_log(self, identity: LogIdentity) -> None:
-        """Raise if the store is full, or has a log with the same key and machine but other components.
+        """Raise if a log must not be created for this identity.
 
-        An empty log beside that one would hide that the group's settings have changed.
+        That is so if the store holds the maximum number of logs, or has a log with the same group key and
+        state machine but other settings. An empty log beside that one would hide that the group's settings
+        have changed.
         """
         for stored in self.with_key(identity.key):
             check_components(identity, stored, self._url)
@@ -136,7 +155,7 @@ class LogCatalog:
             raise StorageFull(f"the store holds {count} logs, which is the limit", url=self._url)
 
     def first_corrupt(self, group: bytes, index: int) -> int:
-        """Return the start of the run of unreadable entries that ends at ``index``."""
+        """Return the first index of the consecutive unreadable entries that end at ``index``."""
         segments, first_index = self.segments(group), self.get(group).last_pruned.index + 1
         while index > first_index:
             try:
@@ -148,7 +167,10 @@ class LogCatalog:
         return max(index, first_index)
 
     def plan_repair(self, group: bytes, entries: Sequence[Entry[Any]]) -> Change | None:
-        """Return the change that restores corrupt entries, or None if these are not provably them."""
+        """Return the change that overwrites corrupt entries with ``entries``, their copies from a peer.
+
+        Return None if the checksums do not prove that the copies equal the original entries.
+        """
         last_pruned, mark = self.get(group).last_pruned, self.mark(group).last_id
         segments = splice(self.segments(group), last_pruned, mark, entries)
         if segments is None:
@@ -196,8 +218,9 @@ class LogCatalog:
         return covered and is_corrupt(self.segments(group), index)
 
     def plan_mark_faulty(self, group: bytes, first: int) -> tuple[LogMetadata, LogState] | None:
-        """Return the log's metadata and state with the entries from ``first`` on marked as suspect.
+        """Return a log's metadata and state with the log cut off before its corrupt entry ``first``.
 
+        The entries from ``first`` on stay stored, but count as unreadable until a leader supplies them.
         Returns None if that entry is not corrupt, or if no other voter could supply it.
         """
         metadata, segments = self.get(group), self.segments(group)
@@ -214,7 +237,11 @@ class LogCatalog:
         return (stored.revision, end) < (known.revision, known.end)
 
     def resumed_state(self, stored: LogMetadata | None, previous: LogSlot) -> LogState:
-        """Return a log's previous state, with the entries that the store has lost as a suspect tail."""
+        """Return the state with which a log continues after its store was rolled back while the node ran.
+
+        It is the ``previous`` state, in which the entries that the store has lost are recorded as missing but
+        possibly acknowledged (`GroupLog.suspect`). Raise `UnexpectedStore` if the store holds other entries.
+        """
         known, group = previous.state, previous.identity.group
         end = self._stored_end(stored) if stored is not None else 0
         if stored is not None and end > known.last_pruned.index:
@@ -236,7 +263,7 @@ class LogCatalog:
 
 
 def rolled_back_error(url: str, found: str) -> UnexpectedStore:
-    """Return the error for a reopened store on which the running replica cannot continue."""
+    """Return the error for a store that was rolled back or replaced, so that the node cannot continue."""
     return UnexpectedStore(
         f"{url} was rolled back or replaced while this node ran: it holds {found}. Bring back the "
         "newer store and restart. If there is none and the group works without this node, run "
@@ -247,10 +274,11 @@ def rolled_back_error(url: str, found: str) -> UnexpectedStore:
 
 
 def record_suspect_range(metadata: LogMetadata, state: LogState) -> tuple[LogMetadata, LogState]:
-    """Return the metadata and state of a log after the end of its suspect range is stored.
+    """Return a log's metadata and state with the extent of its corrupt tail recorded in the metadata.
 
-    A later open may have no other source for it: the watermark follows the shortened log, and rewriting a
-    corrupt segment discards the rest of that segment.
+    The entries of that tail may have been acknowledged, and a later open may have no other way to learn of
+    them: the watermark file follows the shortened log, and rewriting a corrupt segment discards the rest of
+    that segment.
     """
     assert state.suspect is not None
     metadata = replace(

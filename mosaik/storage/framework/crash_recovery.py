@@ -51,7 +51,7 @@ class _End(NamedTuple):
 
 
 def is_complete(engine: Engine, watermark: Watermark | None, *, url: str) -> bool:
-    """Return True if `recover` finds all acknowledged data of every log."""
+    """Return True if every log holds all the data that the ``watermark`` file records as acknowledged."""
     if watermark is None:
         return True
     try:
@@ -74,7 +74,10 @@ def recover(
     *,
     url: str,
 ) -> LogState:
-    """Derive a log's state from its metadata, last segment and mark. Raise if acknowledged data is lost."""
+    """Rebuild a log's in-memory state from its metadata and its last stored entries.
+
+    ``mark`` records how far the log was acknowledged. Raise `CorruptEntry` if acknowledged data is lost.
+    """
     last_pruned = metadata.last_pruned
     end = _find_end(segments, last_segment, last_pruned)
     if metadata.faulty_index:
@@ -121,7 +124,7 @@ def state_from_metadata(metadata: LogMetadata) -> LogState:
 
 
 def describe_stale_metadata(metadata: LogMetadata, mark: Mark) -> str:
-    """Describe how a log's metadata is older than the acknowledged one; empty if it is not."""
+    """Return an error message if the stored metadata is older than the last acknowledged one, or else ""."""
     if metadata.revision >= mark.revision:
         return ""
     return (
@@ -132,7 +135,7 @@ def describe_stale_metadata(metadata: LogMetadata, mark: Mark) -> str:
 
 
 def _has_term_of(metadata: LogMetadata, entry: Entry[Any]) -> bool:
-    """Return True if the metadata's term starts agree with this entry's term."""
+    """Return True if the entry has the term that the log's metadata records for its index."""
     starts = starts_before(metadata.term_starts, entry.index + 1)
     return bool(starts) and starts[-1][1] == entry.term
 
@@ -142,14 +145,20 @@ def _last_start(metadata: LogMetadata) -> int:
 
 
 def last_term(metadata: LogMetadata) -> int:
-    """Return the term of the last acknowledged entry. A term's first entry is written with the metadata."""
+    """Return the term of the log's last acknowledged entry, without reading any entry.
+
+    The metadata has that term, because it is written together with the first entry of each term.
+    """
     return metadata.term_starts[-1][1] if metadata.term_starts else metadata.last_pruned.term
 
 
 def _find_end(
     segments: ReadSegments, last_segment: tuple[int, bytes] | None, last_pruned: LogId
 ) -> _End:
-    """Search backwards for the last segment that has a valid entry. It is nearly always the last one."""
+    """Find the log's last valid entry by searching its stored blocks backwards.
+
+    It is nearly always in the last block.
+    """
     segment, max_index = last_segment, 0
     while segment is not None:
         first, blob = segment
@@ -178,7 +187,7 @@ def _end_before(
 
 
 def last_stored_index(metadata: LogMetadata, last_segment: tuple[int, bytes] | None) -> int:
-    """Return the highest index in a log's segments, whether or not that entry is readable."""
+    """Return the index of a log's last stored entry, whether or not that entry is readable."""
     return (
         valid_prefix(*last_segment, metadata.last_pruned.index)[1]
         if last_segment is not None
@@ -189,10 +198,10 @@ def last_stored_index(metadata: LogMetadata, last_segment: tuple[int, bytes] | N
 def rebuild_term_starts(
     metadata: LogMetadata, segments: ReadSegments, max_index: int
 ) -> TermStarts:
-    """Return a log's term starts, including the starts among the readable entries after its faulty entry.
+    """Return the ``(first index, term)`` of each term in a log whose metadata records a corrupt entry.
 
-    These later starts must be found again, because any batch written since the fault has removed them from
-    the metadata.
+    The terms after that entry are found by reading the entries, because any batch written since the
+    corruption was recorded has removed them from the metadata.
     """
     starts = starts_before(metadata.term_starts, metadata.faulty_index)
     with suppress(CorruptEntry):  # The engine cannot read any further.
@@ -203,7 +212,7 @@ def rebuild_term_starts(
 
 
 def is_readable_after_fault(metadata: LogMetadata, segments: ReadSegments, max_index: int) -> bool:
-    """Return True if all entries from the faulty one on are readable and continue the log."""
+    """Return True if the entry that is recorded as corrupt, and all later ones, now pass verification."""
     last_pruned = metadata.last_pruned
     first = max(metadata.faulty_index - 1, last_pruned.index + 1)
     try:
@@ -218,8 +227,8 @@ def is_readable_after_fault(metadata: LogMetadata, segments: ReadSegments, max_i
 def is_corrupt(segments: ReadSegments, index: int) -> bool:
     """Return True if an entry is missing or fails verification.
 
-    A valid entry that differs from the acknowledged one does not count. In that case the engine has
-    lost more than this entry.
+    A valid entry that differs from the acknowledged one is not reported as corrupt. In that case the database
+    has lost more than this entry.
     """
     try:
         find(segments, index)
@@ -231,8 +240,8 @@ def is_corrupt(segments: ReadSegments, index: int) -> bool:
 def has_other_voters(metadata: LogMetadata, segments: ReadSegments) -> bool:
     """Return True if the group certainly has another voter, judging by the last readable configuration.
 
-    Only a leader can supply a faulty entry. A sole voter would wait for one forever, or truncate
-    its own log.
+    Only a leader can replace a corrupt entry. A sole voter would wait for a leader forever, or truncate its
+    own log.
     """
     hard_state = metadata.hard_state
     this_replica = Replica(metadata.identity.peer, hard_state.store, hard_state.incarnation)

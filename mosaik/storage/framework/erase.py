@@ -10,9 +10,10 @@ from mosaik.storage.framework.store import EngineStore
 
 
 def erase_pruned(store: EngineStore, log: GroupLog[Any]) -> bool:
-    """Delete what a prune has only hidden, and have the engine rewrite its files. It blocks all logs.
+    """Erase a log's pruned entries from the store's files. All logs of the store are blocked meanwhile.
 
-    Returns False if the engine offers no rewrite, so that its free space may still hold the entries.
+    A prune may leave some of its entries stored, so this deletes them, and then has the database rewrite its
+    files. Returns False if the database cannot do that, so that its free space may still hold the entries.
     """
     store.check()
     with store.exclusive() as engine:

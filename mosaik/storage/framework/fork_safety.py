@@ -48,9 +48,10 @@ def close_engine(engine: Engine) -> None:
 def store_file_matcher(
     store: Path | None, patterns: Sequence[str] = ("*",)
 ) -> Callable[[Path], bool]:
-    """Return a predicate for the resolved paths of a store's files; see `mosaik._system.descriptors`.
+    """Return a function that tells whether a resolved path is one of a store's files.
 
-    ``patterns`` name the engine's files in a directory, which may also hold the application's.
+    Forked children must not keep those files open; see `mosaik._system.descriptors`. ``patterns`` name the
+    engine's files in a directory, which may also hold the application's.
     """
     if store is None:
         return lambda _: False

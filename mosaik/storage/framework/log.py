@@ -38,7 +38,7 @@ class LogHost(Protocol):
 
 
 class GroupLog(Generic[C]):
-    """The Raft log and hard state of one group on one node, as `Store.log` returns it.
+    """The Raft log of one group on one node, with the node's term and vote. `Store.log` returns it.
 
     Methods that read entries raise `CorruptEntry` if an acknowledged entry differs from what was
     written, `StoragePoisoned` after a failed write, and `StorageClosed` after the store is closed.
@@ -56,12 +56,15 @@ class GroupLog(Generic[C]):
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state that was written last. Its ``store`` id is set when the log is created."""
+        """The persistent Raft state, such as the term and vote, that was written last.
+
+        Its ``store`` id is set when the log is created.
+        """
         return self.slot.state.hard_state
 
     @property
     def last_pruned(self) -> LogId:
-        """The id of the last entry removed by pruning or set by a reset. All zero if there is none."""
+        """The id of the entry before the log's first, as pruning or `reset_to` set it. All zero at first."""
         return self.slot.state.last_pruned
 
     @property
@@ -71,7 +74,7 @@ class GroupLog(Generic[C]):
 
     @property
     def term_starts(self) -> Sequence[tuple[int, int]]:
-        """The ``(first index, term)`` of each run of entries with the same term, ascending.
+        """The ``(first index, term)`` of each term that has entries in the log, in ascending order.
 
         The store maintains this list. It must not scan the log to build it.
         """
@@ -81,7 +84,7 @@ class GroupLog(Generic[C]):
     def snapshot(self) -> SnapshotRef | None:
         """The most recently recorded snapshot, or None. It never ends after `last_id`.
 
-        A reset forgets it, unless the log is reset to the snapshot's last entry.
+        `reset_to` clears it, unless the log is reset to the snapshot's last entry.
         """
         return self.slot.state.snapshot
 
@@ -89,19 +92,23 @@ class GroupLog(Generic[C]):
     def suspect(self) -> IndexRange | None:
         """The corrupt or missing entries after `last_id` that may have been acknowledged, or None.
 
-        Beyond the watermark, a torn write looks the same as later corruption (Alagappan et al.,
-        "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). The store therefore
-        neither returns these entries nor forgets that they existed. The range shrinks as entries
-        are appended, and is cleared by a batch with ``truncate_from`` or ``reset_to`` that covers
-        it. A reset that also records a snapshot keeps the part after that snapshot, unless it
-        starts a new replica. Intact entries within the range stay on disk, for a peer's repair.
-        Both ends are included.
+        For the most recent entries, a write torn by a crash looks the same as later corruption (Alagappan et
+        al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). The store therefore neither
+        returns these entries nor forgets that they existed.
+
+        The range includes both ends. It shrinks as entries are appended, and is cleared by a batch with
+        ``truncate_from`` or ``reset_to`` that covers it. A reset that also records a snapshot keeps the part
+        after that snapshot, unless it starts a new replica. Intact entries within the range stay on disk, so
+        that a peer can repair its log from them.
         """
         return self.slot.state.suspect
 
     @property
     def suspect_term(self) -> int:
-        """An upper bound on the terms of acknowledged entries in `suspect`, or 0 if there are none."""
+        """The highest term that an acknowledged entry in the log's corrupt tail (`suspect`) can have.
+
+        It is 0 if the log has no such tail.
+        """
         state = self.slot.state
         return state.suspect_term if state.suspect is not None else 0
 
@@ -137,7 +144,7 @@ class GroupLog(Generic[C]):
         Args:
             first: The first index, included.
             last: The last index, included.
-            limit: Stop after this many sealed bytes have been collected. At least one entry is
+            limit: Stop after this many bytes of encoded entries have been collected. At least one entry is
                 returned if the range has any.
         """
         with self.store.reading(self.slot) as read:
@@ -183,9 +190,10 @@ class GroupLog(Generic[C]):
         self.write(WriteBatch(reset_to=last_pruned))
 
     def delete(self) -> None:
-        """Delete this log, its hard state and its identity permanently.
+        """Delete this log permanently, together with its term, vote and identity.
 
-        Opening the same identity again creates an empty log with a new store id.
+        Opening the same identity again creates an empty log with a new store id, so that it counts as another
+        replica.
         """
         self.store.delete_log(self.slot)
 

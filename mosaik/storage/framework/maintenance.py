@@ -47,11 +47,11 @@ class InspectedLog(NamedTuple):
 
     Attributes:
         log: A read-only view that ends at the last valid entry.
-        mark: The last acknowledged entry according to the watermark. All zero if that is unknown.
+        mark: The last acknowledged entry according to the watermark file. All zero if that is unknown.
         error: Why the end of the log cannot be read at all, or None if it can.
         loss: A description of other acknowledged data that is missing, such as a vote. Empty if none is.
-        repair_end: If the only loss is entries that are marked faulty, the index of the last stored
-            entry, readable or not. Otherwise 0.
+        repair_end: If the only loss is entries that are recorded as corrupt and await a repair, the index of
+            the last stored entry, readable or not. Otherwise 0.
     """
 
     log: GroupLog[Any]
@@ -68,7 +68,7 @@ def list_groups(store: EngineStore) -> list[bytes]:
 
 
 def survey_logs(store: EngineStore) -> list[tuple[bytes, LogIdentity | CorruptEntry]]:
-    """Return each group whose log the store holds or should hold, with its identity or its error."""
+    """Return the group id of each stored or lost log, with its identity or the error from reading it."""
     logs: list[tuple[bytes, LogIdentity | CorruptEntry]] = []
     with store.exclusive(), store.translate_errors():
         for group in store.catalog.groups():
@@ -124,7 +124,7 @@ def _pruned_metadata(
 def scan_inspected_log(
     inspected: InspectedLog, report: Callable[[int], None] | None = None
 ) -> Iterator[Finding]:
-    """Read every entry that is stored or was acknowledged, and yield each run of corrupt ones.
+    """Read every entry that is stored or was acknowledged, and yield each range of corrupt ones.
 
     This extends the view ``inspected.log`` to the last acknowledged index. ``report`` is called
     periodically with the index reached.
@@ -147,7 +147,7 @@ def scan_inspected_log(
 
 
 def _contradicts_mark(log: GroupLog[Any], mark: LogId) -> bool:
-    """Return True if the entry at the mark's index is readable and is not the acknowledged one."""
+    """Return True if ``mark``, the last acknowledged entry, differs from the readable entry at its index."""
     try:
         entry = log.get(mark.index)
     except (CorruptEntry, StorageUnavailable):
@@ -156,7 +156,10 @@ def _contradicts_mark(log: GroupLog[Any], mark: LogId) -> bool:
 
 
 def clear_faulty(store: EngineStore, group: bytes) -> bool:
-    """Undo `EngineStore.mark_faulty` if every stored entry is readable again. Return True if undone."""
+    """Remove the record that a log has a corrupt entry, if every stored entry is readable again.
+
+    This undoes `EngineStore.mark_faulty`. Return True if the record was removed.
+    """
     with store.exclusive(group) as engine:
         with store.translate_errors():
             metadata = _cleared_metadata(store, engine, group)
@@ -166,7 +169,10 @@ def clear_faulty(store: EngineStore, group: bytes) -> bool:
 
 
 def _cleared_metadata(store: EngineStore, engine: Engine, group: bytes) -> LogMetadata | None:
-    """Return the log's metadata without its faulty entry, or None if there is none or it must stay."""
+    """Return the log's metadata without the record of its corrupt entry.
+
+    Return None if there is no such record, or if entries are still corrupt or missing.
+    """
     metadata, segments = store.catalog.get(group), store.catalog.segments(group)
     stored_end = last_stored_index(metadata, engine.last_segment(group))
     if not metadata.faulty_index or not is_readable_after_fault(metadata, segments, stored_end):
@@ -187,7 +193,7 @@ def _cleared_metadata(store: EngineStore, engine: Engine, group: bytes) -> LogMe
 def record_snapshot(
     store: EngineStore, group: bytes, snapshot: SnapshotRef, *, prune: bool
 ) -> None:
-    """Replace a closed log's snapshot with a stored one, and optionally prune up to it.
+    """Make a closed log refer to another stored snapshot, and optionally prune the log up to that snapshot.
 
     The pruned entries may be corrupt. The caller must know that the snapshot belongs to this log. If
     the end of the log would still be corrupt, this raises and changes nothing.
@@ -216,10 +222,10 @@ def record_snapshot(
 
 
 def reset_log(store: EngineStore, group: bytes) -> HardState | None:
-    """Replace a log, corrupt or not, with an empty log that has a new store id.
+    """Replace a log, corrupt or not, with an empty log whose new store id makes it another replica.
 
-    Returns the new hard state, or None if the old log's identity cannot be read. The log is then only
-    deleted, and its node creates a new one at the next start.
+    Returns the new log's persistent Raft state, or None if the old log's identity cannot be read. The log is
+    then only deleted, and its node creates a new one at the next start.
     """
     with store.exclusive(group) as engine:
         store_id, next_store_metadata = _successor(store, group)
@@ -283,7 +289,10 @@ def start_new_cluster(
 
 
 def change_key(store: EngineStore, engine: EncryptedEngine) -> None:
-    """Rewrite a store with its first key, if it still needs others. No log may be open."""
+    """Encrypt a store again with the first configured key, if it has data under older keys.
+
+    No log may be open.
+    """
 
     def record_keys(*key_ids: str) -> None:
         store.metadata = replace(store.metadata, key_ids=key_ids)
@@ -300,9 +309,11 @@ def change_key(store: EngineStore, engine: EncryptedEngine) -> None:
 
 
 def _successor(store: EngineStore, group: bytes) -> tuple[bytes, StoreMetadata]:
-    """Return the store id for the metadata of a replaced log, and the store's own metadata afterwards.
+    """Return the store id for the metadata of a log that is being replaced, and the store's new metadata.
 
-    Both stay as they are if this process has the watermark, because it can update the mark itself.
+    A new id tells the node that its watermark, the local file that records what a remote store has
+    acknowledged, no longer applies. If this process has that file, it updates the file instead, and both
+    values stay as they are.
     """
     if store.header is None and store.remote is not None:
         return successor_store(store.catalog.engine, store.metadata, group, store.url)

@@ -16,11 +16,11 @@ _COMPANIONS: Final = ("mosaik*", "lost+found")
 
 
 def restrict_access(files: StoreFiles, *, with_directory: bool) -> None:
-    """Take away what other users may do with a store's files, or warn that this has failed.
+    """Remove other users' permissions from a store's files, or log a warning if that fails.
 
-    ``with_directory`` is for a database that goes on creating files which other users may read. Only its
-    directory can protect those. A directory that holds anything else stays as it is, because other
-    programs may depend on it.
+    ``with_directory`` also makes the directory private. That is for a database that keeps creating files
+    which other users may read, since only the directory can protect those. A directory that holds anything
+    but the store stays as it is, because other programs may depend on it.
     """
     contents, directory = files.contents(), files.path
     exposed = [each for each in contents if not make_private(each)]

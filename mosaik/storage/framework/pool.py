@@ -56,7 +56,7 @@ def share(
 ) -> Store:
     """Return a handle of the store with this key, and open the store if this process has not yet.
 
-    A poisoned store is no longer shared. It is opened again.
+    If the open store has become unusable, for example after a failed write, it is opened again.
     """
     with _store_lock(key):
         opened = _table.get(key)
@@ -139,7 +139,7 @@ class Store:
 
     @property
     def poisoned(self) -> BaseException | None:
-        """The exception that poisoned this store, or None."""
+        """The error, such as a failed write, after which the store refuses all calls, or None."""
         return self.shared.poisoned
 
     @overload
@@ -156,8 +156,8 @@ class Store:
             decode: The function with which `Entry.command` decodes the entries that are read.
 
         Raises:
-            StorageMismatch: The store belongs to another node, or it holds a log with the same key
-                and machine but other components.
+            StorageMismatch: The store belongs to another node, or it holds a log with the same group key and
+                state machine but other group settings.
             CorruptEntry: An acknowledged entry at the end of the log is missing or corrupt.
         """
         return self._require_open().log(identity, decode)
@@ -200,7 +200,10 @@ class Store:
         return self.shared.describe()
 
     def idle(self) -> None:
-        """Do deferred work, such as flushing the watermark. The writer thread calls this when idle."""
+        """Do deferred work, such as saving how far each log was acknowledged.
+
+        The store's writer thread calls this when it has nothing else to do.
+        """
         self._require_open().idle()
 
     def close(self) -> None:

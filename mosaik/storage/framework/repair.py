@@ -41,9 +41,10 @@ _MAX_INDEX: Final = (1 << 63) - 1
 def splice(
     segments: ReadSegments, last_pruned: LogId, mark: LogId, entries: Sequence[Entry[Any]]
 ) -> list[Segment] | None:
-    """Return the segments that restore corrupt entries, or None if the copies are not provably right.
+    """Return the segments (blocks of entries) to store so that a peer's copies replace corrupt entries.
 
-    The copies in ``entries`` start at the first corrupt entry.
+    The copies in ``entries`` start at the first corrupt entry. Return None unless their checksums link them
+    to the entry before them, and to a later stored entry or to ``mark``, the last acknowledged entry.
     """
     if not entries or any(
         right.index != left.index + 1 or right.previous != left.checksum
@@ -67,7 +68,11 @@ def splice(
 
 
 def _count_proved(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> int:
-    """Return how many of the entries are proved by a later stored entry that links to them."""
+    """Return how many of a peer's ``entries`` are confirmed as the originals by the local log.
+
+    Each entry contains the checksum of its predecessor, so a valid stored entry confirms all copies before
+    it.
+    """
     first, proved = entries[0].index, 0
     for entry in read_valid(segments, first + 1, entries[-1].index + 1):
         if entry.previous != entries[entry.index - first - 1].checksum:
@@ -77,10 +82,10 @@ def _count_proved(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> int:
 
 
 def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> list[Segment]:
-    """Return the segments that overwrite the entries at these indices and keep all later ones.
+    """Return the segments (blocks of entries) that overwrite these entries and keep all later ones.
 
-    Each old segment is replaced by one with the same first index, so that none has to be deleted.
-    The entries are stored singly, as in an expanded segment.
+    Each old segment is replaced by one with the same first index, so that none has to be deleted. The entries
+    are encoded one by one, and not in groups with a common header.
     """
     first, last = entries[0].index, entries[-1].index
     result: list[Segment] = []
@@ -112,7 +117,7 @@ def overwrite_entries(segments: ReadSegments, entries: Sequence[Entry[Any]]) -> 
 
 
 def _segments_after(segments: ReadSegments, index: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the segments that begin after ``index``, in order."""
+    """Yield the ``(first index, data)`` of each stored block of entries that begins after ``index``."""
     limit = 1
     while True:
         fetched = segments(index, _MAX_INDEX, limit)
@@ -126,7 +131,11 @@ def _segments_after(segments: ReadSegments, index: int) -> Iterator[tuple[int, b
 
 
 def uncovered_segments(segments: ReadSegments, last_included: LogId) -> list[Segment]:
-    """Return what to store again after deleting every segment that begins at or below an entry."""
+    """Return the entries after ``last_included`` that share its stored block, as a block of their own.
+
+    A caller that deletes every block (segment) which begins at or below ``last_included`` must store the
+    result again. The list is empty if there are no such entries.
+    """
     following = last_included.index + 1
     for first, blob in segments(following, following, 1)[:1]:
         if first < following and (rest := segment_after(first, blob, last_included)):
@@ -135,7 +144,10 @@ def uncovered_segments(segments: ReadSegments, last_included: LogId) -> list[Seg
 
 
 def has_hidden_start(segments: ReadSegments, last_pruned: LogId) -> bool:
-    """Return True if corruption among the pruned entries makes the first entry unreachable."""
+    """Return True if the log's first entry is unreadable and shares its stored block with pruned entries.
+
+    Corruption among those pruned entries can make the first entry unreachable although it is intact.
+    """
     with suppress(Corruption):
         find(segments, last_pruned.index + 1)
         return False

@@ -1,4 +1,7 @@
-"""Detection of a remote store that was rolled back. It applies to every `HasEpoch` engine.
+"""Detection of a store on a database server that was rolled back, for example by restoring a backup.
+
+It applies to every `HasEpoch` engine. The *epoch* counts how often the store has been opened. The *watermark*
+is a local file with a *mark* for each log, which records how far the log was acknowledged.
 
 Theory of operation
 -------------------
@@ -65,7 +68,11 @@ from mosaik.storage.framework.ownership import claim
 def claim_remote_store(
     engine: Engine, remote: HasEpoch, peer: bytes, url: str, path: Path
 ) -> tuple[StoreMetadata, Watermark]:
-    """Check a remote store for a rollback, then `claim` it. ``remote`` is the same engine."""
+    """Check that a remote store was not rolled back and belongs to this node. Return what `claim` returns.
+
+    ``remote`` is ``engine`` without any wrapper. ``path`` is the local watermark file, which records what the
+    store has acknowledged.
+    """
     _adopt_newest_watermark(engine, remote, url, path)
     _compare(engine, remote, url, path)
     metadata, watermark = claim(engine, peer, url, path)
@@ -82,10 +89,10 @@ def claim_remote_store(
 
 
 def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
-    """Copy this store's newest watermark to ``path``, if it has another file name.
+    """Copy this store's newest watermark file, which records what it has acknowledged, to ``path``.
 
-    It is copied and not moved, because a tool may open a copy of the database while the node runs
-    on the original.
+    The file is named after the store's URL, so it has another name if the URL has changed. It is copied and
+    not moved, because a tool may open a copy of the database while the node runs on the original.
     """
     blob = engine.meta(STORE_KEY)
     if blob is None:
@@ -126,9 +133,10 @@ def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Pa
 
 
 def set_watermark_aside(path: Path) -> None:
-    """Archive a deleted store's watermark, so that a new store can use its path.
+    """Rename a deleted store's watermark file, so that a new store can use its path.
 
-    The archived watermark still detects an outdated copy of the deleted store's database.
+    The file records what the deleted store acknowledged, so it still detects an outdated copy of that store's
+    database.
     """
     if (header := _header_of(path)) is not None:
         _archive_watermark(path, header)
@@ -137,7 +145,11 @@ def set_watermark_aside(path: Path) -> None:
 
 
 def _archive_watermark(path: Path, header: Header) -> None:
-    """Rename another store's watermark after that store's id. The URL may lead to that store again."""
+    """Move the file that records another store's acknowledged writes to a name with that store's id.
+
+    The file is kept because the URL may lead to that store again. If a file that is at least as new has that
+    name already, the one at ``path`` is deleted instead.
+    """
     scheme = path.name.partition("-")[0]
     archive = path.with_name(f"{scheme}-{header.store.hex()}{path.suffix}")
     archived = _header_of(archive)
@@ -150,7 +162,7 @@ def _archive_watermark(path: Path, header: Header) -> None:
 def _refuse_rollback(
     engine: Engine, watermark: Watermark, path: Path, url: str, caveat: str = ""
 ) -> CorruptEntry:
-    """Record in the watermark that its store was refused as rolled back, and return the error."""
+    """Return the error for a rolled-back store, and record the refusal in the node's local watermark file."""
     watermark.write_header(watermark.header._replace(clean=False))
     groups = [short(group) for group in _unreplaced_logs(engine, watermark.header.store, url)]
     return CorruptEntry(
@@ -187,7 +199,10 @@ def _remedy_for_logs(groups: Sequence[str]) -> str:
 
 
 def _header_of(path: Path) -> Header | None:
-    """Return a watermark's header, or None if the file is missing or unreadable."""
+    """Return the header of the file that records what a store has acknowledged.
+
+    Return None if the file is missing or unreadable.
+    """
     with suppress(StorageError):
         watermark = Watermark.open(path)
         if watermark is not None:
@@ -197,7 +212,11 @@ def _header_of(path: Path) -> Header | None:
 
 
 def _compare(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
-    """Refuse a rolled-back store. Otherwise leave a watermark at ``path`` that `claim` can rely on."""
+    """Raise `CorruptEntry` if the store is older than the local watermark file at ``path`` says.
+
+    That file records what the store has acknowledged. If it is obsolete, because another process has written
+    to the store or the store is a different one, update or replace it so that `claim` can rely on it.
+    """
     blob = engine.meta(STORE_KEY)
     store = store_metadata_codec.decode(blob, url=url).store if blob is not None else None
     watermark = Watermark.open(path)
@@ -232,16 +251,17 @@ def _compare(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
 
 
 def _unreplaced_logs(engine: Engine, store: bytes, url: str) -> list[bytes]:
-    """Return the groups whose logs have not been replaced since the store got the id ``store``."""
+    """Return the groups whose logs no recovery tool has replaced since the store got the id ``store``."""
     return sorted(group for group, store_id in _store_ids(engine, url) if store_id in {None, store})
 
 
 def successor_store(
     engine: Engine, metadata: StoreMetadata, group: bytes, url: str
 ) -> tuple[bytes, StoreMetadata]:
-    """Return the store id for a log that is being replaced, and the store's own metadata from then on.
+    """Return the store id for a log that a recovery tool is replacing, and the store's new metadata.
 
-    The store adopts the new id with its last log.
+    Each replaced log gets the same new id. When the last log is replaced, the store takes that id too, so
+    that the node sees a new store instead of a rolled-back one.
     """
     others = {store_id for other, store_id in _store_ids(engine, url) if other != group}
     successors = others - {None, metadata.store}

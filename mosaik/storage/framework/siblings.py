@@ -41,7 +41,7 @@ class HasSiblings(Protocol):
 class SiblingLog(NamedTuple):
     """A log in another node's store, and where it ends. The term is 0 if the log is unreadable.
 
-    ``refusal`` says why this release does not read the store's format, or is empty.
+    ``refusal`` is the error message if this release cannot read the store's format, and is otherwise empty.
     """
 
     term: int
@@ -52,7 +52,10 @@ class SiblingLog(NamedTuple):
 
 
 def sibling_logs(engine: HasSiblings, family: bytes, keys: Keys) -> list[SiblingLog]:
-    """Return the logs of a family of groups that may hold commands, the most up-to-date first."""
+    """Return other nodes' logs that may hold commands and whose group id ends in ``family``.
+
+    The most up-to-date log comes first.
+    """
     found = (_read(url, other, group, keys) for url, other, group in engine.siblings(family))
     return sorted(filter(None, found), reverse=True)
 

@@ -21,10 +21,10 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         last_time_ms: The timestamp of the last entry on its leader's clock, or 0 if it is unknown.
-        has_corrupt_tail: The segments still hold corrupt bytes after ``last_id``. The next append
-            removes or overwrites them.
+        has_corrupt_tail: Corrupt bytes are still stored after ``last_id``. The next append removes or
+            overwrites them.
         revision: The number of times that the log's metadata has been written.
-        faulty_index: The index of a corrupt acknowledged entry whose segment is still stored, or 0.
+        faulty_index: The index of a corrupt acknowledged entry that is still stored, or 0.
     """
 
     hard_state: HardState
@@ -41,12 +41,15 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def mark(self) -> Mark:
-        """The mark that the watermark should hold once this state is acknowledged."""
+        """The last entry and the metadata's revision, which are recorded once this state is acknowledged.
+
+        They are kept in a separate file, the watermark, so that a later loss of data is detected.
+        """
         return Mark(self.last_id, self.revision)
 
     @property
     def end(self) -> int:
-        """The last index of the log, including a suspect tail."""
+        """The log's last index, counting corrupt or missing entries at its end that may be acknowledged."""
         return self.suspect.end if self.suspect is not None else self.last_id.index
 
     @property
@@ -55,7 +58,7 @@ class LogState(msgspec.Struct, frozen=True, kw_only=True):
         return self.snapshot is not None and self.last_id.index < self.snapshot.last_included.index
 
     def metadata(self, store: bytes, identity: LogIdentity) -> LogMetadata:
-        """Return the metadata to store. It omits ``last_id``, which is read from the last segment."""
+        """Return the metadata to store. It omits ``last_id``, which is read from the stored entries."""
         return LogMetadata(
             store=store,
             identity=identity,
@@ -99,12 +102,15 @@ def term_at(state: LogState, index: int) -> int | None:
 
 
 def starts_before(starts: TermStarts, index: int) -> TermStarts:
-    """Return the term starts of the entries below ``index``."""
+    """Return those of a log's ``(first index, term)`` pairs whose term begins below ``index``."""
     return starts[: bisect_right(starts, (index, -1))]
 
 
 def starts_from(starts: TermStarts, index: int) -> TermStarts:
-    """Return the term starts of the entries from ``index`` on. There must be at least one such entry."""
+    """Return a log's ``(first index, term)`` pairs as they are if the log begins at ``index``.
+
+    The log must have an entry at ``index``.
+    """
     position = bisect_right(starts, (index, _MAX)) - 1
     return ((index, starts[position][1]), *starts[position + 1 :])
 

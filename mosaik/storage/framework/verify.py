@@ -26,10 +26,10 @@ _Report = Callable[[int], None]
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """A run of consecutive entries that are corrupt for the same reason.
+    """A problem that a scan of a log has found: consecutive entries that are corrupt for the same reason.
 
-    ``first`` and ``last`` are 0 if the finding is not about entries. ``suspect`` entries lie beyond the
-    watermark, so they may never have been acknowledged.
+    ``first`` and ``last`` are 0 if the finding is not about entries. ``suspect`` is True if the entries
+    follow the last one that is known to be acknowledged, so that they may be a write torn by a crash.
     """
 
     first: int
@@ -46,7 +46,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
-    """Implement `Store.verify`."""
+    """Read every entry of a log, and raise `CorruptEntry` for the first corrupt one; see `Store.verify`."""
     previous = log.last_pruned
     index, end = previous.index + 1, log.last_id
     while index <= end.index:
@@ -66,7 +66,7 @@ def verify(log: GroupLog[Any], url: str, report: _Report | None = None) -> None:
 
 
 def suspect_finding(first: int, last: int) -> Finding:
-    """Return the finding for a suspect range."""
+    """Return the finding for corrupt entries at the end of a log that may never have been acknowledged."""
     reason = "corrupt beyond what was certainly acknowledged: a torn write, or a media error"
     return Finding(first, last, reason, suspect=True)
 
@@ -74,7 +74,10 @@ def suspect_finding(first: int, last: int) -> Finding:
 def scan_entries(
     log: GroupLog[Any], last: int, last_known_term: int, report: _Report | None
 ) -> Iterator[Finding]:
-    """Yield each run of corrupt entries up to ``last``. Terms are known up to index ``last_known_term``."""
+    """Read a log up to the index ``last``, and yield a `Finding` for each range of corrupt entries.
+
+    The entries' terms are compared with the log's metadata only up to the index ``last_known_term``.
+    """
     return _merge_adjacent(_scan(log, last, last_known_term, report))
 
 
@@ -99,7 +102,7 @@ def _scan(
 def read_past_corruption(
     log: GroupLog[Any], first: int, last: int
 ) -> Iterator[Sequence[Entry[Any]] | Finding]:
-    """Yield a range of entries in runs of about a megabyte, and a finding for each unreadable one."""
+    """Yield a range of entries in chunks of about a megabyte, and a `Finding` for each unreadable entry."""
     while first <= last:
         run = _read_run(log, first, last)
         yield run
@@ -124,7 +127,10 @@ def _read_run(log: GroupLog[Any], first: int, last: int) -> Sequence[Entry[Any]]
 def _attribute_error(
     log: GroupLog[Any], first: int, last: int, error: CorruptEntry | StorageUnavailable
 ) -> Sequence[Entry[Any]] | Finding:
-    """Return the finding for entry ``first`` if it caused the failed read, or else the entry."""
+    """After a read has failed with ``error``, find out whether the entry ``first`` was the cause.
+
+    Return the `Finding` for that entry if so, and otherwise a sequence with the entry itself.
+    """
     if isinstance(error, CorruptEntry) and error.index == first:
         return Finding(first, first, error.reason)
     if last > first:
@@ -158,9 +164,10 @@ def _continues(entry: Entry[Any], previous: LogId) -> bool:
 def _check_entries(
     log: GroupLog[Any], entries: Sequence[Entry[Any]], last: int
 ) -> Iterator[Finding]:
-    """Yield each entry that fails its own checksum, or up to ``last`` has an unexpected term.
+    """Yield a `Finding` for each entry that fails its own checksum, or up to ``last`` has the wrong term.
 
-    A read checks only a run's CRC, which does not show that its entries were intact when it was encoded.
+    A normal read checks only one CRC for each group of entries, which does not show that the entries were
+    intact when the group was encoded.
     """
     runs = runs_of(entries)
     first, end = runs[0].first, runs[-1].last

@@ -28,7 +28,7 @@ class SnapshotStore(Protocol):
 
     @property
     def durable(self) -> bool:
-        """True if an object survives a crash once `put` has returned; on a server, if that syncs."""
+        """True if an object survives a crash once `put` has returned. A server is assumed to sync it."""
         ...
 
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
@@ -52,7 +52,7 @@ class SnapshotStore(Protocol):
         ...
 
     async def delete_partial(self, prefix: str) -> None:
-        """Delete what interrupted calls of `put` have left under `prefix`."""
+        """Delete the partial data that interrupted calls of `put` have left for names with this `prefix`."""
         ...
 
     async def close(self) -> None:

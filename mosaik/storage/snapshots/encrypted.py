@@ -32,12 +32,12 @@ def _stored_name(name: str, key: EncryptionKey) -> str:
 
 
 async def stored_names(store: SnapshotStore, prefix: str) -> list[str]:
-    """Return the names under which objects are stored, whether encrypted with any key or not at all."""
+    """Return the stored names of all objects with this prefix, encrypted with any key or unencrypted."""
     return [*await store.names(prefix), *await store.names(ENCRYPTED_PREFIX + prefix)]
 
 
 class EncryptedSnapshotStore:
-    """A `SnapshotStore` that keeps its objects encrypted in another one, which it closes."""
+    """A `SnapshotStore` that encrypts objects and keeps them in another store. Closing it closes both."""
 
     def __init__(self, inner: SnapshotStore, keys: Keys) -> None:
         self.inner: Final = inner
@@ -83,7 +83,7 @@ class EncryptedSnapshotStore:
         await self.inner.close()
 
     async def key_of(self, name: str) -> EncryptionKey:
-        """Return the key of an object. Raise `StorageMismatch` if it exists only with other keys."""
+        """Return the key that decrypts an object. Raise `StorageMismatch` if this node lacks that key."""
         found = [key_id for each, key_id in await self._list(name) if each == name]
         if not found:
             return self._keys[0]
@@ -106,7 +106,7 @@ class EncryptedSnapshotStore:
                     await self.inner.delete(_stored_name(name, key))
 
     async def leftovers(self, prefix: str) -> list[str]:
-        """Return the stored names of the objects that are not encrypted with the first key."""
+        """Return the stored names of the objects that are not encrypted with the current key."""
         stored = await stored_names(self.inner, prefix)
         return [name for name in stored if not name.endswith(f".{self._keys[0].id}")]
 

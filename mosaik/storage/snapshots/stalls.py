@@ -18,7 +18,10 @@ STALL_TIMEOUT: Final = 20.0
 
 
 class StallWatch:
-    """Times the calls to one store. The time in which the store waits for its caller does not count."""
+    """Times the calls to a snapshot store, and logs a warning if one makes no progress for a long time.
+
+    The time in which the store waits for its caller does not count.
+    """
 
     def __init__(self, store: SnapshotStore) -> None:
         self._store: Final = store
@@ -31,7 +34,7 @@ class StallWatch:
         return bool(self._stalled)
 
     async def wait(self, call: Awaitable[T]) -> T:
-        """Await a call to the store."""
+        """Await a call to the store, and report it as stalled if it takes over `STALL_TIMEOUT` seconds."""
         self._start(call)
         try:
             return await call
@@ -39,7 +42,7 @@ class StallWatch:
             self._stop(call)
 
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
-        """Call `SnapshotStore.put`. Each block that the store takes is progress."""
+        """Call `SnapshotStore.put`, and restart the stall timer whenever the store takes a block."""
 
         async def feed() -> AsyncGenerator[bytes, None]:
             self._stop(call)
@@ -54,7 +57,7 @@ class StallWatch:
             await self.wait(call)
 
     async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
-        """Call `SnapshotStore.get`. Each block that the store yields is progress."""
+        """Call `SnapshotStore.get`, and restart the stall timer whenever the store yields a block."""
         async with aclosing(self._store.get(name, offset)) as blocks:
             while (block := await self.wait(anext(blocks, None))) is not None:
                 yield block

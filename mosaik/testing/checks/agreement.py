@@ -45,9 +45,10 @@ class ReplicasDiffer(AssertionError):
 
 
 class StatePart(msgspec.Struct, frozen=True):
-    """A part of a machine's state, with a digest by which replicas are compared.
+    """A part of a machine's state, usually an attribute, with a hash by which replicas are compared.
 
-    ``opaque`` names the classes that the digest does not cover.
+    ``opaque`` names the classes of the objects in it that cannot be pickled, and whose contents the hash
+    therefore does not cover.
     """
 
     digest: str
@@ -56,7 +57,7 @@ class StatePart(msgspec.Struct, frozen=True):
 
 
 class ReplicaState(msgspec.Struct, frozen=True):
-    """A machine's state after the entry ``index``. ``version`` is that of its code."""
+    """A machine's state after it has applied the entry ``index``, and the version of the machine's code."""
 
     index: int
     version: int
@@ -64,7 +65,7 @@ class ReplicaState(msgspec.Struct, frozen=True):
 
 
 def describe_state(machine: StateMachine[Any, Any, Any], index: int) -> ReplicaState:
-    """Return what a node reports about its machine, which has applied the log up to ``index``."""
+    """Return a hash and a text for each part of a machine's state, which is at the log index ``index``."""
     parts = {
         name: StatePart(*digest_with_opaque(part), _safe_repr(part))
         for name, part in parts_of(machine).items()
@@ -73,7 +74,10 @@ def describe_state(machine: StateMachine[Any, Any, Any], index: int) -> ReplicaS
 
 
 def has_no_command_between(before: ReplicaState, after: ReplicaState) -> bool:
-    """Return True if a node must have the same state after a restart as before it."""
+    """Return True if no command can have been applied between a node's states before and after a restart.
+
+    The two states must then be equal.
+    """
     # One entry is the new leader's empty one. Any other may be a command, such as a timer's.
     return after.index <= before.index + 1
 
@@ -125,7 +129,7 @@ async def note_difference(error: BaseException, nodes: Iterable[ClusterNode]) ->
 
 
 async def read_states(nodes: Iterable[ClusterNode], timeout: float) -> dict[str, ReplicaState]:
-    """Return the state of each running node by name, all at one index."""
+    """Wait until the running nodes have applied the same index, and return their states by node name."""
     running = [node for node in nodes if node.is_running]
     try:
         async with asyncio.timeout(timeout):
@@ -152,7 +156,10 @@ async def _read_state(node: ClusterNode) -> ReplicaState:
 
 
 def _require_comparable(state: ReplicaState) -> None:
-    """Raise `ValueError` if the state contains an opaque object, since equal digests would prove nothing."""
+    """Raise `ValueError` if the state contains an object whose contents could not be hashed.
+
+    Equal hashes would then not prove that the states are equal.
+    """
     for name, part in state.parts.items():
         if part.opaque:
             raise ValueError(

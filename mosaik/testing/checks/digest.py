@@ -54,7 +54,10 @@ def digest_of(value: Any) -> str:
 
 
 def digest_with_opaque(value: Any) -> tuple[str, tuple[str, ...]]:
-    """Return the digest of a value and the class names of the opaque objects in it."""
+    """Return the digest of a value, and the class names of the objects in it that it does not cover.
+
+    These objects are called opaque. They cannot be pickled, so only their type is hashed.
+    """
     digester = _Digester()
     digest = digester.digest(value).hex()
     # An ambiguous digest is replaced by a constant, so that it is not reported as a divergence.
@@ -188,7 +191,7 @@ class _Digester:
 
 
 def _decompose(value: Any) -> Iterable[Any] | None:
-    """Return the children of a value, or None if it is opaque."""
+    """Return the values that an object consists of, or None if it cannot be taken apart."""
     reduced = _reduce(value)
     if reduced:
         # Pickle returns list and dict items as iterators.

@@ -71,7 +71,10 @@ def assert_nothing_lost(
 
 
 def find_duplicate_indexes(commands: Sequence[AcknowledgedCommand]) -> Iterable[str]:
-    """Describe each index that was acknowledged twice, which only a log that lost it can do."""
+    """Yield a message for each log index that was acknowledged for two commands.
+
+    That happens only if the log lost the first command.
+    """
     seen: dict[int, Any] = {}
     for each in commands:
         if each.index in seen:

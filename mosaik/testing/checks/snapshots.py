@@ -79,7 +79,7 @@ def check_snapshots(script: Script, snapshots: int) -> None:
 
 
 class Script:
-    """The commands and queries, which it runs on any number of machines.
+    """A fixed list of commands and queries, which can be run on any number of new machines.
 
     Args:
         factory: Returns a new machine on each call.
@@ -112,7 +112,7 @@ class Script:
         self.length = len(commands)
 
     def __getstate__(self) -> dict[str, Any]:
-        """Leave out the codec, which cannot be pickled."""
+        """Return the state to pickle, without the codec, which cannot be pickled."""
         return vars(self) | {"_codec": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -144,7 +144,10 @@ class Script:
         return False
 
     def finish(self, machine: _Machine, cut: int) -> Observations:
-        """Observe a machine, apply the commands from `cut` on, and observe it again."""
+        """Apply the commands after the first `cut` ones to a machine, and return what can be compared.
+
+        That is each command's result, and the attributes and query results before and after the commands.
+        """
         seen = self._observe(machine, "")
         for index in range(cut + 1, self.length + 1):
             name, result = self._names[index - 1], self._apply(machine, index)
@@ -185,7 +188,7 @@ def _answer_of(machine: _Machine, query: Any) -> Any:
 
 
 def first_difference(expected: Observations, actual: Observations) -> str:
-    """Describe the first result or attribute that differs, or return ""."""
+    """Describe the first result or attribute that differs between two runs, or return an empty string."""
     for name in {**expected, **actual}:
         (digest, text), (other_digest, other_text) = (
             each.get(name, ("", "missing")) for each in (expected, actual)
@@ -241,7 +244,10 @@ def _take(chunks: Iterator[object]) -> list[bytes]:
 
 
 def _modify(result: Any) -> None:
-    """Modify a result as its caller may, which shows if the machine or a snapshot still holds it."""
+    """Empty a result that is a mutable container, as its caller might.
+
+    If the machine or a snapshot still shares that object, the later comparisons then find a difference.
+    """
     if type(result) in (list, dict, set, bytearray):
         result.clear()
 

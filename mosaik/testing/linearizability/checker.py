@@ -113,7 +113,7 @@ class Undecided(AssertionError):
 
 
 class Vacuous(AssertionError):
-    """The history exercises too little for its linearizability to mean anything."""
+    """The history has too few completed operations for the check to prove anything."""
 
 
 def assert_linearizable(history: Iterable[Operation], model: Model[Any] = _MAP) -> None:
@@ -183,7 +183,7 @@ def _budgets() -> Iterator[int]:
 
 
 class _OutOfSteps(Exception):
-    """The search of one key has used up its budget for this round."""
+    """The search for one key has reached this round's step limit without a result."""
 
 
 class _Event:
@@ -245,7 +245,10 @@ def _build_event_list(operations: Sequence[Operation]) -> _Event:
 
 
 def _log_predecessor_bits(operations: Sequence[Operation]) -> list[int]:
-    """Return, for each operation, the bit of its predecessor in the log, or 0."""
+    """Return, for each operation, a bit mask of the operation before it in log order, or 0 if none.
+
+    Bit ``n`` stands for ``operations[n]``.
+    """
     indexed = sorted(
         (operation.entry, number)
         for number, operation in enumerate(operations)
@@ -258,10 +261,11 @@ def _log_predecessor_bits(operations: Sequence[Operation]) -> list[int]:
 
 
 class _Memo:
-    """The memo table of visited search states.
+    """The table of search states that were already visited, so that none is searched twice.
 
-    The key is the set of linearized completed operations and the model state. The value lists the
-    minimal sets of open operations with which it was reached. Sets are bit masks.
+    The key is the set of completed operations that are linearized, and the model state. The value lists the
+    minimal sets of open operations (those with an unknown outcome) with which that key was reached. Sets are
+    bit masks.
     """
 
     def __init__(self) -> None:
@@ -269,7 +273,10 @@ class _Memo:
         self._reached: dict[tuple[int, Any], list[int]] = {}
 
     def is_new(self, done: int, state: Any, used: int) -> bool:
-        """Record a search state. Return False if it was already reached with a subset of `used`."""
+        """Record a search state, and return False if it was already reached with a subset of `used`.
+
+        `done` and `used` are bit masks of the linearized operations with a known and an unknown outcome.
+        """
         try:
             minimal = self._reached.setdefault((done, state), [])
         except TypeError as error:
@@ -285,10 +292,10 @@ class _Memo:
 
 
 class _Choice(NamedTuple):
-    """One linearized operation, with the model state before it.
+    """One operation that the search has linearized, with the model state before it, for backtracking.
 
-    `event` is the call of a completed operation. If it is None, `number` identifies an open
-    operation.
+    `event` is the call of a completed operation. If it is None, the operation has an unknown outcome, and
+    `number` is its position among those.
     """
 
     event: _Event | None
@@ -296,7 +303,10 @@ class _Choice(NamedTuple):
     state: Any
 
     def is_needed(self, operation: Operation, after: Any, model: Model[Any]) -> bool:
-        """Return False if this is an open operation without which `operation` also leads to `after`."""
+        """Return False if this choice was pointless, given that `operation` follows and leads to `after`.
+
+        It is pointless if its outcome is unknown, and `operation` leads to the same state without it.
+        """
         if self.event is not None:
             return True
         return bool(model.step(self.state, operation.input, operation.output) != after)
@@ -372,7 +382,10 @@ def _check(
 
 
 def _duplicate_bits(open_operations: Sequence[Operation]) -> list[int]:
-    """Return, for each open operation, the bit of the closest earlier one with equal input, or 0."""
+    """Return, for each operation of unknown outcome, a bit mask of the previous one with equal input, or 0.
+
+    Bit ``n`` stands for ``open_operations[n]``.
+    """
     duplicates: list[int] = []
     for number, one in enumerate(open_operations):
         before = (
@@ -390,7 +403,7 @@ def _has_equal_input(one: Operation, other: Operation) -> bool:
 
 
 def _step_open(state: Any, operation: Operation, model: Model[Any]) -> Any:
-    """Return the state after an open operation."""
+    """Return the model state after an operation whose outcome is unknown."""
     after = model.step(state, operation.input, operation.output)
     if after is ILLEGAL:
         raise TypeError(

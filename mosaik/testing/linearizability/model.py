@@ -1,4 +1,7 @@
-"""Sequential specifications: the `Model` protocol, and the model of `Map`."""
+"""The `Model` protocol, which tells the linearizability checker how an object behaves sequentially.
+
+`MapModel` is the model of `mosaik.machines.Map`.
+"""
 
 from collections.abc import Hashable
 from typing import Any, Final, Protocol, TypeVar

@@ -1,4 +1,4 @@
-"""The entry point, which can be imported without the optional dependencies of the search."""
+"""`check_machine`, in a module that can be imported even if Hypothesis is not installed."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
@@ -31,8 +31,8 @@ def check_machine(
 
     * a row, an event or a command's result cannot be saved, or one object is in two rows;
     * a result or the state differs after a change of leader, as when a module's global holds state;
-    * a result or the state differs if the dicts are real ones instead of views, as when an encoder has a
-      fallback.
+    * a result or the state differs if the dict attributes are real dicts instead of mosaik's views of the
+      rows, as when an encoder does not recognize a view and uses its fallback.
 
     The last two conditions are checked on up to 20 sequences, in forked processes. These checks ignore
     values that vary from run to run. On a system without `fork`, they also ignore values that depend on a

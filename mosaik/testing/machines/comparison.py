@@ -1,13 +1,17 @@
-"""Run one sequence in several ways that must agree: plainly, across a change of leader, and on real dicts.
+"""Checks that a sequence of steps gives a `Machine` the same results under different conditions.
+
+A step is a command, a query or a delay. A plain run is compared with a run in which the leader changes, and
+with a run in which the machine's dict attributes are real dicts instead of mosaik's views of its rows.
 
 Theory of operation
 -------------------
 A new leader has the rows, but nothing that commands left in the old leader's process. So each leader here is
 a fork of this process, in which no command has run, and the second starts from the first one's snapshot.
 
-A machine may use clocks and random values. Results and attributes are therefore compared leaf by leaf, and a
-leaf counts only if it has one value in every plain run, and another in every run of the other kind. The two
-kinds alternate, so that a clock which ticks meanwhile changes both.
+A machine may use clocks and random values. Results and attributes are therefore compared leaf by leaf, where
+a leaf is a scalar within a nested value. A leaf counts only if it has one value in every plain run, and
+another in every run of the other kind. The two kinds alternate, so that a clock which ticks meanwhile changes
+both.
 """
 
 from collections.abc import Callable, Iterable
@@ -32,14 +36,21 @@ _OUTSIDE_STATE: Final = (
 
 
 class Difference(NamedTuple):
-    """A sequence whose runs differ, and the description that follows the machine's name."""
+    """A sequence of steps whose runs gave different results, and a description of the difference.
+
+    In the report, ``problem`` follows the machine's name.
+    """
 
     steps: list[Any]
     problem: str
 
 
 class _Seen(NamedTuple):
-    """A result or an attribute: its text for the report, and its leaves by path and without order."""
+    """A result or an attribute that a run has produced, in the forms that are needed to compare it.
+
+    ``text`` is for the report. ``leaves`` has the scalars within the value by their position, and
+    ``unordered`` has them sorted.
+    """
 
     text: str
     leaves: dict[Any, Any]
@@ -57,7 +68,7 @@ class _Handover(NamedTuple):
 
 
 class _Leader(MachineHarness[Any]):
-    """Takes steps, and keeps their outcomes instead of checking them."""
+    """A harness that plays one leader: it runs steps, and returns their results or errors unchecked."""
 
     @property
     def runner(self) -> Runner:
@@ -86,7 +97,10 @@ class _Leader(MachineHarness[Any]):
 
 
 class Comparison:
-    """Compares the runs of one machine. `time_limit` bounds a step."""
+    """Runs a sequence of steps on one machine under different conditions, and compares the results.
+
+    `time_limit` returns a context manager that interrupts a step which takes too long.
+    """
 
     def __init__(
         self, factory: Callable[[], Any], time_limit: Callable[[], AbstractContextManager[None]]
@@ -94,7 +108,10 @@ class Comparison:
         self._factory, self._time_limit = factory, time_limit
 
     def find(self, steps: list[Any], changes: Iterable[int]) -> Difference | None:
-        """Return a short sequence that differs on real dicts, or if the leader changes at one of these steps.
+        """Return a shortened sequence whose results depend on the conditions, or None if they do not.
+
+        The conditions are a change of leader after each step number in `changes`, and real dicts in place of
+        the views that a machine's dict attributes normally are.
 
         Raises:
             ChildProcessError: A run did not finish.
@@ -119,7 +136,10 @@ class Comparison:
     def _differs(
         self, steps: list[Any], change: int | None, rounds: int, plain: _Observations | None = None
     ) -> str:
-        """Describe the first lasting difference, or return "". Without a `change`, try real dicts."""
+        """Describe the first difference from a plain run that occurs in all `rounds`, or return "".
+
+        The other run changes its leader after step `change`. If `change` is None, it uses real dicts instead.
+        """
         leaves = _by_path if change is not None else _unordered
         vary = partial(self._run, steps, change, has_real_dicts=change is None)
         plain, varied = plain or self._run(steps), vary()
@@ -176,5 +196,8 @@ def _by_path(run: _Observations) -> dict[tuple[str, Any], Any]:
 
 
 def _unordered(run: _Observations) -> dict[tuple[str, Any], Any]:
-    """A set that is made from a view's keys may have another order than one from a real dict's."""
+    """Return the scalars of each result and attribute of a run, sorted so that their order is ignored.
+
+    A set that is made from the keys of a dict view may have another order than one from a real dict's keys.
+    """
     return {(what, None): seen.unordered for what, seen in run.items()}

@@ -34,7 +34,10 @@ _REMEDY: Final = "Define the machine and its commands at the top level of a modu
 
 
 def require_parent() -> None:
-    """Raise if a child has reached a call of `check_machine` while it imported the machine."""
+    """Raise `RuntimeError` if this is one of the child processes that `check_machine` has started.
+
+    That happens if importing the machine calls `check_machine`, which would start children without end.
+    """
     if _IN_CHILD in os.environ:
         raise RuntimeError(
             "importing the machine calls check_machine; move that call into a test, or under "
@@ -43,7 +46,7 @@ def require_parent() -> None:
 
 
 def portable(factory: Callable[[], Any]) -> Callable[[], Any]:
-    """Return a factory of equal machines that another process can import, if there is one.
+    """Return a picklable factory of the same machines, for use in a child process, or else `factory`.
 
     A lambda cannot be pickled, but the machine that it returns often can.
     """
@@ -59,7 +62,9 @@ def portable(factory: Callable[[], Any]) -> Callable[[], Any]:
 
 
 class HashSeeds:
-    """The child processes. They start with the first script, and `close` ends them.
+    """Runs sequences of commands (scripts) in child processes with different hash seeds.
+
+    The children start with the first script, and `close` ends them.
 
     Attributes:
         obstacle: Why the scripts cannot be run in other processes, or "".
@@ -141,7 +146,10 @@ def _exchange(
 
 
 def serve() -> None:
-    """Run in a child: answer each script with its observations, or with the error to raise."""
+    """Run the main loop of a child: apply each command sequence from stdin, and reply with the results.
+
+    If a sequence fails, the reply is the error that the parent should raise.
+    """
     replies = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # The machine may print.
     with replies, suppress(EOFError):

@@ -1,4 +1,7 @@
-"""Flatten a value, so that two runs can be compared although some of their parts are random."""
+"""Flattens a nested value into its scalars (leaves), which can then be compared one by one.
+
+That lets two runs be compared although some parts of their results are random.
+"""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -13,7 +16,10 @@ _MAX_DEPTH: Final = 10
 
 
 def leaves_of(value: Any) -> Iterator[tuple[Path, Any]]:
-    """Yield each atom within a value, and the size of each container. Any other part is its digest."""
+    """Yield the position and the value of each scalar within a value, and the size of each container.
+
+    A part that is not taken apart, such as a set, is represented by its digest.
+    """
     pending: list[tuple[Path, Any, frozenset[int]]] = [((), value, frozenset())]
     while pending:
         path, part, above = pending.pop()
@@ -35,7 +41,7 @@ def leaves_of(value: Any) -> Iterator[tuple[Path, Any]]:
 
 
 def unordered_leaves(value: Any) -> list[str]:
-    """Return the leaves in an order that does not depend on how a set was iterated."""
+    """Return the scalars within a value as sorted text, so that their order does not affect a comparison."""
     return sorted(
         ascii(leaf) if type(leaf) is not int else hex(leaf) for _, leaf in leaves_of(value)
     )

@@ -1,7 +1,8 @@
-"""Compare what a `Machine` does on views with what it does on real dicts.
+"""Checks that a `Machine` behaves the same if its dict attributes are real dicts.
 
-An encoder that is written in C does not take a view for a dict. If it has a fallback, it calls that instead
-of raising, and the view cannot tell this from any other use. Sets and deques get the fallback anyway.
+Normally they are views: objects that look like a dict, and read and write the machine's rows. An encoder that
+is written in C does not accept a view as a dict. If the encoder has a fallback, it calls that instead of
+raising, and the view cannot tell this from any other use. Sets and deques get the fallback anyway.
 """
 
 from collections.abc import Callable, Generator
@@ -27,7 +28,7 @@ REMEDY: Final = (
 
 @contextmanager
 def real_dicts(runner: Runner) -> Generator[None]:
-    """Give the commands and queries within the block real dicts in place of views."""
+    """Within the block, make a `Machine`'s dict attributes real dicts instead of views of its rows."""
     get = runner.get
     copies: dict[int, tuple[Any, Any]] = {}
 
@@ -53,7 +54,11 @@ def real_dicts(runner: Runner) -> Generator[None]:
 def require_same_answer(
     runner: Runner, twin: Any, query: Any, answer: Any, isolated: Callable[..., Any]
 ) -> None:
-    """Raise `AssertionError` if a query's text depends on views. It runs on `twin`, with `runner`'s rows."""
+    """Raise `AssertionError` if a query's answer changes when the machine's dicts are real dicts.
+
+    Only an answer that contains text is checked. The query is repeated on `twin`, a second instance of the
+    machine, which gets a copy of the rows of `runner`.
+    """
     if not any(isinstance(leaf, str | bytes) for _, leaf in leaves_of(answer)):
         return
     other = runner_of(twin)

@@ -63,7 +63,10 @@ _SNAPSHOTS: Final = 4
 
 
 class _OutOfRuns(BaseException):
-    """Ends shrinking. Hypothesis would take an `Exception` for another failure."""
+    """Stops Hypothesis from shrinking a failing sequence any further.
+
+    It is a `BaseException`, because Hypothesis would treat an `Exception` as another failure.
+    """
 
 
 class _Failed(Exception):
@@ -72,9 +75,10 @@ class _Failed(Exception):
 
 @contextmanager
 def _without_constants() -> Generator[None]:
-    """Keep Hypothesis from drawing the literals of loaded modules, for which it has no setting.
+    """Keep Hypothesis from using the literals in loaded modules as test values, by patching it.
 
-    With them, the sequences would depend on which other tests were collected.
+    Hypothesis has no setting for that. With those values, the generated sequences would depend on which other
+    tests were collected.
     """
     method = "hypothesis.internal.conjecture.providers.HypothesisProvider._maybe_draw_constant"
     with ExitStack() as stack:
@@ -89,7 +93,10 @@ def _no_constant(*_: object, **__: object) -> None:
 
 @contextmanager
 def _time_limit() -> Generator[None]:
-    """Interrupt a step that loops. It counts CPU time, which leaves `SIGALRM` to the test runner."""
+    """Raise `TimeoutError` if the block uses two seconds of CPU time, as an endless loop would.
+
+    Counting CPU time leaves `SIGALRM` free for the test runner.
+    """
 
     def interrupt(*_: object) -> None:
         raise TimeoutError(f"a step ran for {_STEP_SECONDS:g} s, which would stall the leader")
@@ -137,7 +144,7 @@ class _Run(MachineHarness[Any]):
 
 
 class Search:
-    """The check of one machine. See `check_machine`."""
+    """The implementation of `check_machine`: it searches for a failing sequence of steps on one machine."""
 
     def __init__(self, factory: Factory, invariant: Callable[[Any], object] | None) -> None:
         self._factory, self._invariant = factory, invariant
@@ -216,7 +223,7 @@ class Search:
         return False
 
     def _shorten(self) -> None:
-        """Delete steps from the failure, if there is one, until each that is left is needed."""
+        """Delete steps from the failing sequence, if there is one, for as long as it still fails."""
         while self._failure is not None:
             steps = self._failure[0].steps
             spans = [(at, at + size) for size in (8, 2, 1) for at in range(0, len(steps), size)]
@@ -305,7 +312,10 @@ class Search:
             self._passed.append(run)
 
     def _replay(self, run: _Run) -> None:
-        """Check the commands of a `StateMachine` as a whole, after each step has passed."""
+        """Repeat a `StateMachine`'s commands under other hash seeds, and with snapshots in between.
+
+        This runs after each single step of the sequence has passed.
+        """
         commands = [step.value for step in run.steps if step.action == "execute"]
         script = partial(Script, commands=commands, version=run.version, times_ms=run.times_ms)
         self._hash_seeds.require_agreement(script(self._portable_factory))

@@ -1,4 +1,4 @@
-"""The steps of a sequence, and how a caller of `check_machine` writes them."""
+"""The steps (commands, queries and delays) that `check_machine` runs, and how a caller writes them."""
 
 from typing import Any, Final, Literal, NamedTuple, get_args
 
@@ -57,6 +57,6 @@ class StepTypes:
         return Step("query" if issubclass(cls, Query) else "execute", written)
 
     def needs_action(self, step: Step) -> bool:
-        """Return True if `read` would take the bare value for another step."""
+        """Return True if a step must be written as ``(action, value)``, as its bare value is ambiguous."""
         bare = self.read(step.value)
         return bare.action != step.action or bare.value is not step.value

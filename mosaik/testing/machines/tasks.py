@@ -128,7 +128,10 @@ class HarnessTasks:
 
 
 class HarnessGroup:
-    """Takes the place of `TaskRun.group`. It ignores the options of a call."""
+    """The stand-in for `TaskRun.group` that a task gets in a `MachineHarness`.
+
+    It passes commands and queries to the harness, and ignores their options.
+    """
 
     node_name = "harness"
 
@@ -143,7 +146,7 @@ class HarnessGroup:
         return self._query(query)
 
     async def purge(self, *, backups: bool = False) -> PurgeReport:
-        """Report a complete purge. The harness has no members, and erases nothing."""
+        """Return a report that says that deleted data was erased. The harness has nothing to erase."""
         return PurgeReport(
             index=0,
             is_complete=True,

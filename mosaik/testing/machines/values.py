@@ -63,7 +63,7 @@ _ANY: Final = int | str | float | bool | bytes | list[Any] | dict[str, Any] | No
 
 
 class Values:
-    """The source of one sequence's values. Half of them are earlier arguments or results."""
+    """Generates the arguments for one sequence of commands. Half of them are earlier arguments or results."""
 
     def __init__(self) -> None:
         self._earlier: defaultdict[type, dict[str, Any]] = defaultdict(dict)
@@ -83,7 +83,10 @@ class Values:
                 self.remember(getattr(value, field.name))
 
     def draw(self, draw: st.DrawFn, of: Any, marks: tuple[Any, ...] = (), depth: int = 0) -> Any:
-        """Draw a value of a type. A record's own validation may raise, and constraints may be violated."""
+        """Generate a value of the type `of`, trying to meet the constraints in `marks`.
+
+        The value may still violate a constraint, and the validation of its class may raise.
+        """
         members = sorted(union_members(of), key=lambda each: each is not type(None))
         of = draw(st.sampled_from(members)) if len(members) > 1 else members[0]
         cls, args = validated_class(of) or get_origin(of) or of, get_args(of)
@@ -118,7 +121,7 @@ class Values:
 
 
 def _examples_of(classes: tuple[Any, ...]) -> list[Any]:
-    """Return the values that text classes make of `_TEXTS`."""
+    """Return sample values of classes that are parsed from text, such as paths, addresses and URLs."""
     values: list[Any] = []
     for cls, text in product(classes, _TEXTS):
         with suppress(ValueError):
@@ -131,7 +134,10 @@ def _is_a(of: Any, *bases: Any) -> bool:
 
 
 def _limit(marks: tuple[Any, ...], name: str) -> Any:
-    """Return a constraint of msgspec or Pydantic, which use the same names, or None."""
+    """Return the constraint `name`, such as ``min_length``, from a type's annotations, or None.
+
+    msgspec and Pydantic use the same names for their constraints.
+    """
     return next((it for mark in marks if (it := getattr(mark, name, None)) is not None), None)
 
 
@@ -160,7 +166,7 @@ def _keywords(cls: Any, values: dict[str, Any]) -> dict[str, Any]:
 
 
 class Source:
-    """A writer of Python expressions. `imports` collects the statements that they need."""
+    """Writes values as Python source code. `imports` collects the import statements that the code needs."""
 
     def __init__(self) -> None:
         self.imports: Final[set[str]] = set()

@@ -1,4 +1,4 @@
-"""The cluster of the pytest fixture, on which a test cannot pass without its store."""
+"""The `Cluster` of the pytest fixture, which checks that every node really uses the test's store."""
 
 import asyncio
 

@@ -81,7 +81,7 @@ async def _fill_disk(cluster: ClusterControls, random: Random) -> None:
 
 
 async def _choose_victim(cluster: ClusterControls, random: Random) -> ClusterNode:
-    """Return the leader half of the time, since its faults disrupt the most."""
+    """Choose the node that gets a fault. Half of the time it is the leader, whose faults disrupt the most."""
     if len(cluster.nodes) == 1 or random.random() < 0.5:
         return await cluster.leader()
     return await _choose_follower(cluster, random)
@@ -97,7 +97,11 @@ async def _hold(cluster: ClusterControls, random: Random) -> None:
 
 
 class FaultKind(NamedTuple):
-    """A built-in fault. A store promises to survive it by declaring `promise`."""
+    """A built-in kind of fault.
+
+    `promise` is the capability that a store must declare to be expected to survive the fault. `needs` names
+    what the cluster must have: a follower, or a network or a disk that accepts injected faults.
+    """
 
     inject: Callable[[ClusterControls, Random], Awaitable[None]]
     promise: Capability | None = None

@@ -55,7 +55,7 @@ class NodeResult(NamedTuple):
 
 
 class _NodeProcess(Process):
-    """A node's process, which reports to the node's lane of the timeline."""
+    """A node's process, which records its role changes and its exit for the report of a failed test."""
 
     def __init__(
         self,

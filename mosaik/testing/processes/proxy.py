@@ -233,7 +233,10 @@ def source_address(number: int) -> str:
 
 
 def missing_source_addresses(count: int) -> list[str]:
-    """Return the source addresses of `count` nodes that cannot be bound. macOS has only 127.0.0.1."""
+    """Return those loopback addresses for `count` nodes that this system cannot bind.
+
+    Each node dials from its own address in 127.0.1.x, but by default macOS has only 127.0.0.1.
+    """
     missing: list[str] = []
     for address in map(source_address, range(1, count + 1)):
         with socket.socket() as probe:

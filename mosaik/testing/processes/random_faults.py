@@ -152,7 +152,11 @@ async def _promised_kinds(cluster: ClusterControls) -> Sequence[_Kind]:
 
 
 def _shorten(deck: Sequence[_Kind], count: int | None, seed: int) -> Sequence[_Kind]:
-    """Choose the kinds of a short run. After any fault but `kill_all`, peers can replace lost writes."""
+    """Return up to `count` of the kinds of fault in random order, with `kill_all` first if it is among them.
+
+    A short run must include `kill_all`, because after any other fault the peers can replace the writes that a
+    store has lost.
+    """
     shuffled = [kind for kind, _ in islice(_deal(deck, seed), len(deck))]
     return sorted(shuffled, key=lambda kind: kind != "kill_all")[:count]
 
@@ -165,7 +169,10 @@ def _deal(deck: Sequence[_Kind], seed: int) -> Iterator[tuple[_Kind, Random]]:
 
 
 async def _wait_for_progress(cluster: ClusterControls, gap: float) -> None:
-    """Wait for a write and `gap` more seconds. The workload's clients may still be reconnecting."""
+    """Wait up to two seconds for a command to be applied, and then for `gap` more seconds.
+
+    This gives the workload's clients time to reconnect before the next fault.
+    """
     node = cluster.nodes[0]
     before = (await node.status())["applied"]
     for _ in range(round(_PROGRESS_TIMEOUT / POLL_INTERVAL)):

@@ -49,7 +49,10 @@ async def check_restore(
     *,
     may_restart: bool,
 ) -> None:
-    """Restore one node of a recovered cluster from a new snapshot, and compare its state."""
+    """Make one node take a snapshot and restore it, and check that its state is unchanged.
+
+    All faults must have been undone. The node is restarted for the restore only if `may_restart` is true.
+    """
     statuses = {node: await node.status() for node in cluster.nodes}
     # A node of an earlier release does not report "restored", and lacks the requests that are used here.
     able = [node for node in cluster.nodes if "restored" in statuses[node]]

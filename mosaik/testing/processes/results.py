@@ -9,14 +9,18 @@ from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableRes
 
 
 class ResultReader:
-    """Creates a machine only once a result needs its classes, because some factories work only in a node."""
+    """Decodes the results that a node's process returns to a test.
+
+    It creates the state machine only if a result needs the machine's classes, because some factories work
+    only inside a node.
+    """
 
     def __init__(self) -> None:
         self._standard: Final = ResultCodec(())
         self._codecs: Final[dict[str | None, ResultCodec]] = {}
 
     def read(self, encoded: bytes, machine: str | None) -> Any:
-        """Return a result or an `ErrorResult` of the machine at ``package.module:name``."""
+        """Decode a result or an `ErrorResult`. ``machine`` names its machine as ``package.module:name``."""
         outcome = self._standard.decode(encoded)
         if not isinstance(outcome, UnavailableResult | ErrorResult):
             return outcome

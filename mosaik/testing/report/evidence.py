@@ -1,6 +1,7 @@
-"""What a report shows, gathered from a timeline, the logs and the test's exception.
+"""Gathers the content of a failed crash test's report, from its timeline, its logs and its exception.
 
-All foreign text is masked here, before it is shortened. Times become seconds since the cluster was created.
+Secrets are masked here in all text from the application or the store, before that text is shortened. Times
+become seconds since the cluster was created.
 """
 
 import linecache
@@ -26,7 +27,10 @@ _DATA_LOSS: Final = re.compile(r"rolled back|is corrupt|CorruptEntry")
 
 
 class ShownCall(NamedTuple):
-    """A `Call` as text. The page's script relies on the order of the fields."""
+    """A recorded command or query, as the report shows it.
+
+    The script of the HTML report relies on the order of the fields.
+    """
 
     began: float
     ended: float
@@ -36,7 +40,7 @@ class ShownCall(NamedTuple):
 
 
 class Evidence(NamedTuple):
-    """The content of a report. `errors` has an item for each node."""
+    """The content of a failed crash test's report. `errors` has each node's logged errors by its name."""
 
     setup: str
     failure: str
@@ -48,7 +52,7 @@ class Evidence(NamedTuple):
 
 
 def gather(timeline: Timeline, error: BaseException) -> Evidence:
-    """Return the evidence about the failure `error`. This reads the nodes' logs."""
+    """Return the content of the report for a test that failed with `error`. This reads the nodes' logs."""
     mask = mask_for(*(lane.settings for lane in timeline.lanes.values()))
     causes = _causes(error)
     records = {
@@ -103,7 +107,10 @@ def _causes(error: BaseException) -> list[BaseException]:
 
 
 def _offending(calls: Sequence[Call], error: BaseException) -> list[Call]:
-    """Return the calls that a check has refuted, or the one that raised `error`."""
+    """Return the recorded calls that `error` is about, so that the report can highlight them.
+
+    These are the commands that were lost, the operations that are not linearizable, or the call that raised.
+    """
     if isinstance(error, AcknowledgedCommandLost):
         return [call for call in calls if call.index in error.indexes]
     if isinstance(error, NotLinearizable):
@@ -136,7 +143,10 @@ def _advice(
 
 
 def _kit_argument(store: str) -> str:
-    """Turn the first node's URL into a template, since the kit creates stores of its own."""
+    """Turn the first node's storage URL into a template for ``mosaik storage check``.
+
+    That command needs a template because it creates stores of its own.
+    """
     if "node-1" in store:
         return shlex.quote(store.replace("node-1", "{name}"))
     return shlex.quote(store.replace("://?", "://{dir}/store?"))
@@ -170,5 +180,8 @@ def _describe_call(call: Call, mask: Mask) -> str:
 
 
 def _shorten(text: str, limit: int) -> str:
-    """Cut out the middle, since a traceback ends with its exception."""
+    """Shorten a text to about `limit` characters by cutting out its middle.
+
+    The end is kept because a traceback ends with its exception.
+    """
     return text if len(text) <= limit else f"{text[: limit // 2]} ... {text[-limit // 2 :]}"

@@ -18,7 +18,7 @@ async def note_report(timeline: Timeline, error: Exception) -> None:
 
 
 def report_failure(timeline: Timeline, error: BaseException, title: str = "Crash test") -> str:
-    """Write the page into the cluster's directory, and return the report's text. It never raises."""
+    """Write the HTML report into the cluster's directory, and return the report as text. It never raises."""
     lines = [f"Logs: {timeline.directory}"]
     try:
         evidence = gather(timeline, error)

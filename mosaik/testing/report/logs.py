@@ -27,7 +27,10 @@ _ORIGIN: Final = re.compile(r" at ((?:/|[A-Za-z]:\\)[^:\n]+\.py):(\d+)")
 
 
 class Record(msgspec.Struct):
-    """A log record. What the process printed as it failed has the level ``fatal``, and no time."""
+    """A record in a node's log file.
+
+    A message that the process printed as it failed has the level ``fatal``, and no time.
+    """
 
     level: str
     message: str
@@ -37,7 +40,7 @@ class Record(msgspec.Struct):
 
     @property
     def origin(self) -> Line | None:
-        """The first line of the user's code that the message names outside a traceback."""
+        """The first source line of the user's code that the message names as ``at FILE:LINE``, or None."""
         return next(filter(lambda it: it.is_foreign, map(_line, _ORIGIN.finditer(self.text))), None)
 
     @property
@@ -55,10 +58,11 @@ class Record(msgspec.Struct):
 
 
 def first_errors(log: Path, start: int) -> list[Record]:
-    """Return the first error after byte `start`, the first with a user's line, and the first fatal one.
+    """Return up to three errors from a node's log file, starting at the byte offset `start`.
 
-    These are often the same error. An injected fault counts only if it was fatal. A warning counts if it
-    names a line of the user's code, such as the warning about a store that hangs.
+    They are the first error, the first that names a line of the user's code, and the first fatal one. These
+    are often the same error. An injected fault counts only if it was fatal. A warning counts if it names a
+    line of the user's code, such as the warning about a store that hangs.
     """
     found: dict[str, Record] = {}
     with suppress(FileNotFoundError), log.open("rb") as file:

@@ -62,7 +62,10 @@ def _merge(events: Sequence[Event]) -> list[Event]:
 
 
 def _summarize(calls: Sequence[ShownCall]) -> str:
-    """Count the calls between two events. The first and last show whether a fault changed the results."""
+    """Summarize the calls between two events: the count of each outcome, and the first and the last call.
+
+    Those two calls show whether a fault changed the results.
+    """
     counts = Counter(call.outcome for call in calls)
     total = ", ".join(f"{count:,} {outcome}" for outcome, count in counts.items())
     if len(calls) == 1:

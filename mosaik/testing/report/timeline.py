@@ -1,7 +1,8 @@
-"""What happened to a cluster: the roles and faults of its nodes, and the recorded calls.
+"""The timeline of a crash test: the roles and faults of its nodes, and the calls that it has recorded.
 
-Each node has several tracks. An event sets the state of one track, which holds until that track's next
-event. Times are those of `time.monotonic` at which the test's process acted or was told.
+Each node has several tracks, such as its role, its network and its disk. An event sets the state of one
+track, which holds until that track's next event. Times are those of `time.monotonic` at which the test's
+process acted or was told.
 """
 
 import time
@@ -22,7 +23,10 @@ _MAX_STOPPED: Final = 4
 
 
 class Event(NamedTuple):
-    """A change on one node. An empty `state` ends a fault. An event without `text` is only drawn."""
+    """A change of one node's role, or the start or end of a fault on it.
+
+    An empty `state` ends a fault. An event without `text` is drawn in the HTML report, but not listed.
+    """
 
     time: float
     node: str
@@ -108,13 +112,13 @@ class Lane:
         return self._states.get("role", "down") != "down"
 
     def record(self, track: Track, state: str, text: str = "") -> None:
-        """Set the state of a track, unless it has that state."""
+        """Record that one aspect of the node, such as its role, has a new state. A repeat is ignored."""
         if track == "mark" or self._states.get(track, "") != state:
             self._states[track] = state
             self._timeline.events.append(Event(time.monotonic(), self.name, track, state, text))
 
     def fault(self, track: Track, text: str) -> None:
-        """Record a fault in the timeline. Earlier faults on the same track stay in force."""
+        """Record a fault of the node, in addition to its active faults of that `track`, such as "disk"."""
         earlier = "" if track == "mark" else self._states.get(track, "")
         self.record(
             track, "; ".join(dict.fromkeys(filter(None, [*earlier.split("; "), text]))), text
@@ -128,7 +132,10 @@ class Lane:
             recent.append(self._timeline)
 
     def go_down(self, text: str = "") -> None:
-        """Record the end of the process. Only the first cause counts: a kill, and not its exit."""
+        """Record that the node's process has ended, with `text` as the cause.
+
+        Only the first cause is recorded, so the exit that follows a kill does not appear as well.
+        """
         if self.is_up:
             self.record("pause", "")
             self.record("role", "down", text)
@@ -139,7 +146,7 @@ recent: Final[list[Timeline]] = []
 
 
 def forget_stopped(keep: int = 0) -> None:
-    """Drop the stopped clusters from `recent`, except the last `keep`."""
+    """Drop the timelines of stopped clusters, except the last `keep`, so that no report covers them."""
     for timeline in [each for each in reversed(recent) if not each.is_running][keep:]:
         recent.remove(timeline)
 

@@ -85,7 +85,10 @@ def _container(image: str, options: list[str], password: str) -> DatabaseServer:
 
 
 def _is_ready(host: str, port: int) -> bool:
-    """Begin a login, which needs no driver. A server that is still recovering replies with an error."""
+    """Return True if the server accepts logins, by sending the first message of one without a driver.
+
+    A server that is still recovering replies with an error.
+    """
     parameters = b"user\0postgres\0\0"
     with suppress(OSError), socket.create_connection((host, port), timeout=5) as probe:
         probe.sendall(struct.pack(">IHH", 8 + len(parameters), 3, 0) + parameters)

@@ -83,7 +83,7 @@ class BackendUnderTest:
         return self._ports[directory]
 
     def place(self, directory: Path) -> Place:
-        """Return what a process needs to open the store for a directory."""
+        """Return the URL, server command and key file with which a process opens a directory's store."""
         url = self.url(directory)
         port = self._ports.get(directory, 0)
         return Place(url, str(directory), self.server, port, self.encryption_key_file or "")
@@ -118,7 +118,7 @@ class BackendUnderTest:
                 self.remove(directory)
 
     def files(self, directory: Path) -> Sequence[Path]:
-        """Return the files of the store for a directory. A server has none, unless the kit runs it."""
+        """Return the files in a store's directory. A store on a server that the kit does not run has none."""
         return sorted(path for path in directory.rglob("*") if path.is_file())
 
     def corrupt(self, directory: Path, seed: int) -> str | None:
@@ -144,7 +144,10 @@ class BackendUnderTest:
         return False
 
     def remove(self, directory: Path) -> None:
-        """Delete any data that the store for a directory keeps elsewhere. The default kills its `server`."""
+        """Delete any data that the store for a directory keeps outside that directory.
+
+        By default, this only kills the store's server, if the kit runs one.
+        """
         self._launcher.stop(str(directory), Signals.SIGKILL)
         self._ports.pop(directory, None)
 

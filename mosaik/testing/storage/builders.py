@@ -1,4 +1,4 @@
-"""Deterministic test data: log identities, entries and hard states."""
+"""Deterministic test data for stores: log identities, entries, and hard states (a log's term and vote)."""
 
 from collections.abc import Sequence
 from hashlib import shake_128
@@ -32,7 +32,7 @@ def make_entries(
     """Return consecutive command entries with a valid checksum chain.
 
     Equal arguments give identical bytes. Payloads are pseudorandom, so a store cannot compress them.
-    The log time advances with every eighth index, so a store can keep up to eight entries in one run.
+    The log time advances with every eighth index, so a store can pack up to eight entries together.
 
     Args:
         count: The number of entries.
@@ -64,7 +64,7 @@ def last_id_of(entries: Sequence[Entry[Any]], default: LogId | None = None) -> L
 
 
 def make_hard_state(log: GroupLog[Any], **changes: Any) -> HardState:
-    """Return a copy of a log's hard state with some fields replaced.
+    """Return a copy of a log's hard state (its durable term, vote and ids) with some fields replaced.
 
     Args:
         log: The log whose hard state is copied. It is not modified.

@@ -26,7 +26,8 @@ class StorageConformance:
 
     Tests are named after the rule ids, so `pytest -k LOG-07` runs one rule. Rules that are not
     applicable are skipped. A rule that cannot be verified, for example without strace, fails unless
-    its guarantee is in `waive`. A store that is not creation-safe gets an expected failure.
+    its guarantee is in `waive`. A store that does not survive a power failure during its creation gets an
+    expected failure.
 
     The rules of a guarantee that the backend does not claim run as a single test. If all of them
     pass, that test is an expected failure, which says that the backend may declare the capability.

@@ -1,4 +1,7 @@
-"""The resources of one run of a rule: temporary directories, stores and worker processes."""
+"""The resources of one conformance test (a rule): temporary directories, stores and worker processes.
+
+A worker is a child process that uses the store, so that the rule can kill it or trace its system calls.
+"""
 
 import contextlib
 import os
@@ -32,12 +35,15 @@ def _has_free_space(path: Path) -> bool:
 
 
 def has_own_files(backend: BackendUnderTest, directory: Path) -> bool:
-    """Return True if the store for a directory has local files besides mosaik's lock and watermark."""
+    """Return True if the store for a directory keeps files of its own there.
+
+    mosaik's lock file and its watermark file, which records the last acknowledged entry, do not count.
+    """
     return any(path.suffix not in {".lock", ".watermark"} for path in backend.files(directory))
 
 
 class RuleContext:
-    """The argument of a rule's check function, which provides temporary stores and processes.
+    """Provides temporary stores and processes to the function that checks a conformance rule.
 
     Use it as a context manager. On exit it closes all stores, kills all workers and deletes all
     data.
@@ -45,7 +51,8 @@ class RuleContext:
     Args:
         backend: The backend under test.
         seed: The seed for all random choices. The same seed repeats the same choices.
-        thorough: Check every generated crash state instead of a sample.
+        thorough: Check every generated crash state (what a power failure may leave on disk) instead of a
+            sample.
 
     Attributes:
         directory: The directory of the default store.
@@ -147,7 +154,7 @@ class RuleContext:
         return worker
 
     def require_files(self, directory: Path, error: type[NotVerifiable] = NotApplicable) -> None:
-        """Raise `error` if the store for a directory, which must have been created, has no files."""
+        """Raise `error` if the store for a directory keeps no local files. Create the store first."""
         if not has_own_files(self.backend, directory):
             raise error(
                 "the store has no local files, and the kit traces a server only if it runs it with --server"

@@ -24,10 +24,10 @@ class NotApplicable(NotVerifiable):
 
 
 def related_errors(error: BaseException) -> list[BaseException]:
-    """Return an error, its causes, and then the store's errors that mosaik was handling meanwhile.
+    """Return an error and its causes, followed by any earlier store errors during whose handling it arose.
 
-    A second failure, as of `close()` after a failed write, must not hide the first. What a store has
-    caught itself is left out, because its secrets were not masked.
+    A second failure, such as that of `close()` after a failed write, must not hide the first. An error that
+    the store has caught itself is left out, because its secrets were not masked.
     """
     causes = with_causes(error)
     found = causes.copy()
@@ -39,7 +39,7 @@ def related_errors(error: BaseException) -> list[BaseException]:
 
 
 def describe_error(error: BaseException) -> str:
-    """Describe an error by its class and text, its causes, the store's lines that raised, and its notes."""
+    """Describe an error for a report: its class, text, causes and notes, and where the store raised it."""
     text = f"{type(error).__name__}: {error}"
     causes = with_causes(error)
     for each in related_errors(error):

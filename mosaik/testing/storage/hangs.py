@@ -1,4 +1,6 @@
-"""End a call of a store that hangs in the kit's own process. `worker.client` does that for workers.
+"""Interrupts a call of a store that hangs in the conformance kit's own process.
+
+`worker.client` does the same for a store in a child process.
 
 Theory of operation
 -------------------
@@ -35,11 +37,14 @@ class StoreHung(StorageUnavailable):
 
 
 class _Interrupt(BaseException):
-    """Ends a hung call. A store's ``except Exception`` does not catch it."""
+    """Raised in a store's call that hangs, to end it. A store's ``except Exception`` does not catch it."""
 
 
 class _Watchdog:
-    """Watches the thread that has created it. ``report`` is empty until a call has hung."""
+    """Detects that the thread which created this object hangs in a call of a store, and interrupts it.
+
+    ``report`` is empty until a call has hung, and then has the store's stack.
+    """
 
     def __init__(self) -> None:
         self._watched = threading.get_ident()

@@ -148,7 +148,10 @@ def claims_of(description: Description) -> frozenset[Guarantee]:
 
 
 def claimable(claims: frozenset[Guarantee]) -> list[Guarantee]:
-    """Return the guarantees that a backend could add to its claims."""
+    """Return the guarantees that a backend does not declare yet, but could declare.
+
+    Sync-failure safety can be declared only by a backend that already declares power safety.
+    """
     barred = () if Guarantee.POWER_SAFE in claims else (Guarantee.SYNC_FAILURE_SAFE,)
     return [each for each in Guarantee if each.capability and each not in {*claims, *barred}]
 
@@ -162,7 +165,7 @@ def run_rule(
         rule: The rule to run.
         backend: The backend to test.
         seed: The seed for the rule's random choices.
-        thorough: Check every generated crash state instead of a sample.
+        thorough: Check every simulated power failure instead of a sample.
 
     Returns:
         The result. An exception from the backend is reported as a failure, not raised.
@@ -203,7 +206,7 @@ def check_backend(
     Args:
         backend: The backend to test.
         seed: The seed for the rules' random choices.
-        thorough: Check every generated crash state instead of a sample. This takes minutes.
+        thorough: Check every simulated power failure instead of a sample. This takes minutes.
         only: The rules to run. The others are reported as not verified. By default all rules run.
         waive: The guarantees that may remain unverified. Their rules still run, and must not fail.
         progress: Called after each rule that runs.

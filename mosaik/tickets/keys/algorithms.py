@@ -125,7 +125,7 @@ class PublicKey(VerifyingKey):
     _invalid_jwk = "the JWK's public key is not a point of its curve"
 
     def to_bytes(self) -> bytes:
-        """Return the key in raw form."""
+        """Return the key as the raw bytes that the constructor takes."""
         return self._encode(self.material)
 
     def to_pem(self) -> str:

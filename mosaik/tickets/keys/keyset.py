@@ -16,7 +16,10 @@ MAX_KEYS: Final = 16
 
 
 class KeySet:
-    """The keys of `Jwt.key_set`, which the validators that derive from its result share."""
+    """The replaceable keys of a validator that `Jwt.key_set` created.
+
+    Every validator that is derived from that one shares this object, so a rotation applies to all of them.
+    """
 
     __slots__ = ("_watchers", "keys", "name")
 

@@ -1,5 +1,5 @@
 """Writes the attributes of a `State` as files that other tools, and ``mosaik execute --rows``, can read.
 
-`plain` removes the stand-ins from values, `table` arranges them in `columns`, `formats` encodes those, and
-`directory` creates the files.
+`plain` converts the values to plain Python types, `table` arranges them in `columns`, `formats` encodes the
+tables, and `directory` creates the files.
 """

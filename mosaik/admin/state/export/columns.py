@@ -1,4 +1,4 @@
-"""`Column`: the type of an exported column, which holds every one of its values exactly.
+"""`Column`: chooses a type for a column of exported state that can hold each of its values exactly.
 
 The declared type comes first, so that an empty table has typed columns too. But it does not say whether a
 `datetime` has a zone, how many digits a number has, or whether the code has kept to its annotation. So a
@@ -67,7 +67,7 @@ _BY_NAME: Final = {
 
 
 class Heading(NamedTuple):
-    """The name and the type of a column. ``scale`` is the number of a decimal's places."""
+    """The name and the type of a column. ``scale`` is the number of decimal places in a decimal column."""
 
     name: str
     kind: Kind
@@ -94,7 +94,7 @@ class Column:
         return Heading(self._name, kind, self._scale if kind is Kind.DECIMAL else 0)
 
     def take(self, values: list[Any]) -> list[Any]:
-        """Widen the column for these values, and return them in the form of its kind."""
+        """Return the values converted to the column's type, which is first widened if they do not fit."""
         values = [*map(self._plain.scalar, values)]
         for cls in {each.__class__ for each in values if each is not None}:
             self._seen.update(self._examine(cls, [it for it in values if it.__class__ is cls]))
@@ -119,7 +119,7 @@ class Column:
         return Kind.JSON if kinds & _NOT_TEXTUAL else Kind.TEXT
 
     def _examine(self, cls: Any, values: list[Any]) -> Iterator[Kind]:
-        """Yield the kinds that values of one class need."""
+        """Yield the column types that are needed to hold these values, which all have the class ``cls``."""
         if cls is int:
             self._fits_float &= max(abs(each) for each in values) <= _MAX_EXACT
             fits = min(values) >= -_MAX_INTEGER - 1 and max(values) <= _MAX_INTEGER

@@ -1,4 +1,7 @@
-"""Writes a directory with one file for each attribute. The files get their names when all are complete."""
+"""Export a machine's state to a directory, with one file for each attribute.
+
+The files are written under temporary names, and get their final names when all are complete.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -25,7 +28,7 @@ from mosaik.machines.schema.model import Schema, tag_of
 
 
 def check_target(directory: Path, format: str) -> None:
-    """Raise `ConfigError` for what would stop an export, as far as that needs no state."""
+    """Raise `ConfigError` if no state could be exported to this directory in this format."""
     if format not in WRITERS:
         raise ConfigError(f"unknown format {format!r:.80}; use one of {', '.join(WRITERS)}")
     if (suffix := directory.suffix[1:]) in WRITERS and suffix != format:
@@ -125,7 +128,10 @@ def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
 def _write_file(
     file: BinaryIO, table: Table, format: str, label: str, progress: ProgressTracker
 ) -> Counter[str]:
-    """Return the number of formulas in each column, if the format is CSV."""
+    """Write one attribute's table to a file in the given format, and sync the file.
+
+    For CSV, returns the number of cells in each column that a spreadsheet would run as a formula.
+    """
     formulas = Counter[str]()
 
     def on_batch(advance: ProgressCallback, batch: list[list[Any]]) -> None:
@@ -158,7 +164,10 @@ def _write_file(
 def _attempt(
     file: BinaryIO, table: Table, write: Writer, on_batch: Callable[[list[list[Any]]], None]
 ) -> bool:
-    """Write with the columns of the first batch. Return False if a later batch has widened them."""
+    """Write a table with the column types that its first batch of rows needs.
+
+    Returns False if a later batch needs wider types. The file must then be written again.
+    """
 
     def read() -> Iterator[list[list[Any]]]:
         for batch in table.batches():

@@ -81,7 +81,10 @@ def _csv_cells(heading: Heading, values: list[Any]) -> Iterable[str]:
 
 
 def find_formulas(headings: list[Heading], batch: list[list[Any]]) -> Iterator[str]:
-    """Yield the column of each cell of a CSV file that a spreadsheet would run. A number is none."""
+    """Yield a column's name once for each of its CSV cells that a spreadsheet would run as a formula.
+
+    Numeric columns are not checked, because a negative number is not a formula.
+    """
     for heading, values in zip(headings, batch, strict=True):
         if heading.kind in (Kind.TEXT, Kind.BYTES):
             texts = filter(None, _json_values(heading, values))

@@ -1,5 +1,6 @@
-"""The form of exported values, which is the JSON that ``mosaik execute`` reads.
+"""Convert a machine's values to their exported form, which is the JSON that ``mosaik execute`` reads.
 
+A `Type` is a union: a tuple of the alternatives that the log records for a value. The output of
 `mosaik.admin.state.text` is for people instead: it names every class, and shows an enum's member by its name.
 """
 
@@ -36,12 +37,12 @@ _JSON_SCALARS: Final = frozenset((type(None), bool, int, str))
 
 
 def json_text(value: Any) -> str:
-    """Encode a result of `Plain.json`."""
+    """Return the JSON text of a value that `Plain.json` has converted to JSON types."""
     return msgspec.json.encode(value).decode()
 
 
 def json_scalar(value: Any) -> Any:
-    """Return a standard scalar as a JSON type."""
+    """Convert a scalar of the standard library, such as a date or a `Decimal`, to a JSON type."""
     if value.__class__ in _JSON_SCALARS:
         return value
     if isinstance(value, float):
@@ -55,7 +56,10 @@ def json_scalar(value: Any) -> Any:
 
 
 class Plain:
-    """Converts the values of one schema. An empty `Type` is one that the log does not record."""
+    """Converts decoded values to plain Python and JSON types, using the types in one recorded schema.
+
+    An empty `Type` means that the log does not record the value's type.
+    """
 
     def __init__(self, schema: Schema) -> None:
         self.schema: Final = schema
@@ -66,7 +70,7 @@ class Plain:
         self._fields: dict[Reference, dict[str, Type]] = {}
 
     def records(self, of: Type) -> list[Reference]:
-        """Return the alternatives that have fields."""
+        """Return the members of the union type ``of`` that are classes with fields, including typed dicts."""
         kinds = (ClassKind.RECORD, ClassKind.TYPED_DICT)
         references = (each for each in of if isinstance(each, Reference))
         return [each for each in references if self.schema.classes[each.name].kind in kinds]
@@ -83,7 +87,10 @@ class Plain:
         return self._fields[record]
 
     def fields(self, value: Any, record: Reference) -> dict[str, Any] | None:
-        """Return a value's fields without the retired fields, or None if the value is not a ``record``."""
+        """Return a value's fields by name, or None if the value is not an instance of the class ``record``.
+
+        Stored fields that the class no longer declares are left out, unless the class allows extra fields.
+        """
         cls = self.schema.classes[record.name]
         if cls.kind is ClassKind.TYPED_DICT:
             fits = value.__class__ is dict and all(type(key) is str for key in value)
@@ -99,7 +106,10 @@ class Plain:
         return {field: it for field, it in fields.items() if cls.has_extra or field in declared}
 
     def scalar(self, value: Any) -> Any:
-        """Return the standard scalar that a value stands for, or else the value."""
+        """Unwrap an enum member, a digest or a similar wrapper to its plain scalar value.
+
+        Any other value is returned unchanged.
+        """
         if value.__class__ in _JSON_SCALARS:
             return value
         if isinstance(value, EnumMember):

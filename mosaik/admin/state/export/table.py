@@ -1,4 +1,4 @@
-"""`Table`: the elements of one attribute, as batches of columns."""
+"""`Table`: arranges one attribute of a machine's state in columns, to export it in batches of rows."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -28,9 +28,11 @@ _Rows = list[tuple[Any, Any]]
 
 
 class Table:
-    """An attribute with a column for its keys, and one for each field or else for the whole value.
+    """One attribute of a machine's state, arranged as a table for export.
 
-    `headings` describes the latest batch. It no longer changes once all batches have been read.
+    The table has a column for the keys, and a column for each field of the values. Values without fields
+    share a single column. `headings` has the column names and types of the latest batch, and is final once
+    all batches have been read.
     """
 
     def __init__(self, attributes: Attributes, name: str, plain: Plain) -> None:

@@ -1,7 +1,8 @@
-"""`CellReader`, which reads a cell as the type that the code declares for its column.
+"""`CellReader`, which converts a cell of an imported file to the type that its argument or field declares.
 
-Each cell becomes JSON, and is then read as an argument of ``mosaik execute`` is. The type alone decides how
-the text of a CSV cell becomes JSON, so "007" is never a number in one row and a text in the next.
+Each cell is converted to JSON, and is then decoded like an argument of ``mosaik execute``. The declared type
+alone decides how the text of a CSV cell becomes JSON, so "007" is never a number in one row and a text in the
+next.
 """
 
 import json
@@ -37,7 +38,11 @@ _NOT_FINITE: Final = {
 
 
 class CellReader:
-    """The reader of one column. See `RowFile` for ``is_text``."""
+    """Converts the cells of one column to the type ``of``.
+
+    ``is_optional`` says that the field has a default, which an empty cell may get. ``is_text`` says that the
+    file writes every type as text, as CSV does.
+    """
 
     def __init__(self, of: Any, *, is_optional: bool, is_text: bool) -> None:
         if get_origin(of) in (Required, NotRequired):
@@ -57,7 +62,7 @@ class CellReader:
         self._has_excluded = any(map(excluded_fields, filter(is_model, within)))
 
     def read(self, cell: Any) -> Any:
-        """Return the value of a cell or `OMITTED`, or raise `ValueError`."""
+        """Return the value of a cell, or `OMITTED` if the field gets its default. Raises `ValueError`."""
         if cell is None:
             return self._read_empty()
         if self._is_plain_text and cell.__class__ is str and cell != MASK:
@@ -83,9 +88,9 @@ class CellReader:
         return value
 
     def read_extra(self, cell: Any) -> Any:
-        """Read the cell of a model's extra field, and return `OMITTED` if its value is None.
+        """Read the cell of an extra field, which a Pydantic model allows but does not declare.
 
-        The field's column has a cell even in the rows whose model lacks the field.
+        Return `OMITTED` in place of None, because the column has a cell even in rows that lack the field.
         """
         value = self.read(cell)
         return OMITTED if value is None else value
@@ -116,7 +121,10 @@ class CellReader:
 
 
 def describe_lacking(cls: Any, field: str) -> str:
-    """Return the error for a file without an excluded field, which would silently get its default."""
+    """Return the error message for a file that lacks a Pydantic field which has ``exclude=True``.
+
+    An export leaves such a field out, so importing the export would silently give the field its default.
+    """
     return (
         f"{cls.__name__}.{field} is missing. It has exclude=True, so an export leaves it out; add it "
         "with its real value or its default"
@@ -124,7 +132,10 @@ def describe_lacking(cls: Any, field: str) -> str:
 
 
 def _require_excluded_fields(value: Any) -> None:
-    """Raise `ValueError` if a model within a value was not given one of its excluded fields."""
+    """Raise `ValueError` if a Pydantic model within a value was not given a field that has ``exclude=True``.
+
+    An export leaves such a field out, so importing the export would silently give the field its default.
+    """
     cls = value.__class__
     if is_model(cls) and (lacking := excluded_fields(cls) - value.model_fields_set):
         raise ValueError(describe_lacking(cls, min(lacking)))
@@ -142,7 +153,7 @@ _encode: Final = json.JSONEncoder(default=json_scalar).encode
 
 
 def _classes_of(of: Any) -> Iterator[Any]:
-    """Yield the classes of a type's members. An enum or a `Literal` counts as its values."""
+    """Yield the class of each member of a union. For an enum or a `Literal`, yield its values' classes."""
     for member in union_members(of):
         cls = class_in(member)
         if cls is Literal or (isinstance(cls, type) and issubclass(cls, Enum)):

@@ -1,4 +1,8 @@
-"""`CommandBuilder`, which matches columns with a command's arguments, or with the fields of its record."""
+"""`CommandBuilder`, which turns each row of an imported file into a command.
+
+A column supplies an argument of the command. If exactly one argument is a record (a class with fields, such
+as a dataclass), a column may instead supply a field of that record.
+"""
 
 from collections.abc import Callable, Collection, Mapping, Set
 from typing import Any, NamedTuple, get_args
@@ -16,7 +20,7 @@ _Source = tuple[str, str, Callable[[Any], Any]]
 
 
 class _Fields:
-    """The readers for the fields of a record. A command is the record of its arguments."""
+    """A `CellReader` for each field of a class such as a dataclass, or for each argument of a command."""
 
     def __init__(self, of: Any, *, is_text: bool) -> None:
         self.cls = class_in(of)
@@ -35,9 +39,10 @@ class _Fields:
             self.extra = CellReader(values, is_optional=True, is_text=is_text)
 
     def sources(self, columns: Mapping[str, str], others: Set[str] = frozenset()) -> list[_Source]:
-        """Return the source of each column that is a field of this type.
+        """Return the field name, the column and the function that reads a cell, for each field's column.
 
-        If the type allows extra fields, every further column is one, unless its name is in ``others``.
+        ``columns`` maps field names to columns. If the class allows extra fields, every other column is read
+        as an extra field, unless its name is in ``others``.
         """
         sources: list[_Source] = []
         for name, column in columns.items():
@@ -60,7 +65,10 @@ class _Layout(NamedTuple):
 
 
 class CommandBuilder:
-    """Creates a command of one class for each row. See `RowFile` for ``is_text``."""
+    """Creates a command of one class from each row of a file.
+
+    ``is_text`` says that the file writes every type as text, as CSV does.
+    """
 
     def __init__(self, name: str, call: Any, *, is_text: bool) -> None:
         self._arguments = _Fields(call, is_text=is_text)
@@ -109,7 +117,7 @@ class CommandBuilder:
         return _Layout(columns, arguments.sources(given), fields)
 
     def _has_fields(self, columns: Collection[str], unknown: Set[str]) -> bool:
-        """Return True if a row has the record as its fields, and not as one cell."""
+        """Return True if the command's record argument has one column per field, instead of one cell."""
         name = self._record_name
         if name in columns:
             return bool(unknown) and self._record is not None and name in self._record.readers

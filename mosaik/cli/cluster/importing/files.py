@@ -25,7 +25,7 @@ _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class ColumnError(ValueError):
-    """The columns are at fault, and not the value of a cell."""
+    """The names of a file's columns are wrong, as opposed to the value in one cell."""
 
 
 class RowFile(ABC):
@@ -47,7 +47,7 @@ class RowFile(ABC):
         self.position = 1
 
     def length(self) -> int | None:
-        """Return the number of units, or None for a pipe. Call it before `rows`."""
+        """Return the number of lines (of rows, for Parquet), or None for a pipe. Call this before `rows`."""
         if not self._file.seekable():
             return None
         count = sum(each.count(b"\n") for each in iter(partial(self._file.read, _READ_BYTES), b""))

@@ -1,4 +1,4 @@
-"""Imports a file with a progress bar, and reports the rows by their lines."""
+"""Applies a command for each row of a file, shows the progress, and reports failed rows by line number."""
 
 import asyncio
 import json
@@ -81,7 +81,10 @@ class FileImport:
             yield row
 
     def _pass(self, bar: ProgressBar, count: int) -> None:
-        """Show the progress of rows that no report will name any more."""
+        """Advance the progress bar past the next ``count`` rows, which were skipped or are finished.
+
+        Their line numbers are dropped, because no error message will name these rows any more.
+        """
         position = self._positions[count - 1]
         bar(position - self._passed_position)
         self._passed_position = position

@@ -1,5 +1,6 @@
-"""``mosaik node -- COMMAND``: a member and the application, as the children of one process.
+"""``mosaik node -- COMMAND``, which runs a member and the application as children of a supervisor process.
 
-`supervisor` is that process, and explains the design. `children` has its handles, and `protocol` what it
-says to a member. `member` runs in the member's process, with `check`.
+The module `supervisor` implements that process, and explains the design. `children` has its handles for the
+child processes, and `protocol` has the messages that it exchanges with the member. `member` and `check` run
+in the member's process.
 """

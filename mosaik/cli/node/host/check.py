@@ -1,4 +1,7 @@
-"""A successor's check that the running groups would accept it."""
+"""The check that the running groups would accept new code, before a deploy replaces the member's process.
+
+The process that runs the new code and makes this check is called the successor.
+"""
 
 from functools import partial
 
@@ -23,7 +26,7 @@ async def check_successor(config: Config, *, may_lose_data: bool) -> None:
         may_lose_data: Whether a restart may erase a log that is only in memory, as in development.
 
     Raises:
-        GroupMismatch: A change needs a mark.
+        GroupMismatch: The group would refuse a change in the machine's schema.
         ConfigError: A group cannot be asked, or the settings lead to another group. Or an encryption
             key cannot be read, or the restart would lose data.
     """

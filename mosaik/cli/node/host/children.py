@@ -1,4 +1,4 @@
-"""The supervisor's handles for its child processes."""
+"""The handles with which ``mosaik node -- COMMAND`` (the supervisor) controls its child processes."""
 
 import asyncio
 import json
@@ -112,7 +112,7 @@ class Command(Child):
 class MemberProcess(Child):
     """The child process that runs the member under ``mosaik node -- COMMAND``.
 
-    ``on_edit`` is called each time that the member sends `Notice.EDITED`.
+    ``on_edit`` is called each time that the member reports an edit of its source files, under ``--reload``.
 
     Attributes:
         problems: The problems that the member reported in its last answer to `Request.RELOAD`.
@@ -140,7 +140,7 @@ class MemberProcess(Child):
         self._write(request.encode())
 
     async def receive(self, *expected: Notice) -> Notice | None:
-        """Return the next of these notices, or None if the member has exited."""
+        """Wait until the member sends one of these notices and return it, or return None if it exits."""
         while not self.exited.done():
             if (notice := await self._notices.get()) in expected:
                 return Notice(notice)
@@ -154,7 +154,7 @@ class MemberProcess(Child):
         return f"the new member has ended with status {self.exited.result()}"
 
     async def stop(self, timeout: float) -> None:
-        """Let the member stop in order. Kill it after ``timeout`` seconds, as an init system would."""
+        """Ask the member to shut down, and kill it after ``timeout`` seconds, as an init system would."""
         self._close_input()
         await asyncio.wait([self.exited], timeout=timeout)
         if not self.exited.done():

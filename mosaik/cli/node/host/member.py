@@ -1,4 +1,7 @@
-"""The member's process under ``mosaik node -- COMMAND``: a node that obeys a pipe instead of signals."""
+"""The child process that runs the member under ``mosaik node -- COMMAND``.
+
+It ignores signals. Its parent, the supervisor, tells it through a pipe when to start, reload and stop.
+"""
 
 import asyncio
 import gc
@@ -43,7 +46,7 @@ _MAX_LINE: Final = 1 << 20
 
 
 class _Supervised(Controls):
-    """Carries out the supervisor's requests."""
+    """Starts, reloads and stops the node on the requests that the supervisor writes to standard input."""
 
     def __init__(self, launch: Launch, notify: ReportEvent) -> None:
         super().__init__(

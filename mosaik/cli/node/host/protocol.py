@@ -1,4 +1,4 @@
-"""What the supervisor and a member say to each other.
+"""The messages between ``mosaik node -- COMMAND`` (the supervisor) and its child that runs the member.
 
 The member's standard input carries a `Launch` as one line of JSON, and then one `Request` per line. Its
 end stops the member, which stays in its groups. Standard output carries each `Notice` as an event of
@@ -21,10 +21,11 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
     They are sent through a pipe instead of the command line, because a storage URL may hold a password.
 
     Attributes:
-        directory: The working directory. Its links are not resolved, so that ``current`` can move.
+        directory: The working directory. Its links are not resolved, so that a link such as ``current`` can
+            be pointed at a new release.
         config_file: The configuration file. Its links are not resolved either.
         arguments: The settings that override the file.
-        reloads: Whether each edit is deployed.
+        reloads: Whether each edit of the code is deployed, as ``--reload`` asks.
         is_successor: Whether another member still runs. The new member then checks its code, and waits.
         witness_files: The directory that the members share with the command; see `mosaik.replica.witness`.
     """
@@ -38,7 +39,7 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Request(StrEnum):
-    """From the supervisor."""
+    """A request that the supervisor sends to the member's process."""
 
     #: To a successor: the data directory is free.
     START = "start"
@@ -49,7 +50,7 @@ class Request(StrEnum):
 
 
 class Notice(StrEnum):
-    """From a member."""
+    """A message that the member's process sends to the supervisor."""
 
     #: From a successor: the groups would accept its code. Otherwise it says why not, and exits.
     ACCEPTED = "accepted"

@@ -1,4 +1,7 @@
-"""The parent of a member and of the application's command.
+"""The supervisor of ``mosaik node -- COMMAND``: the parent of the member's process and of the command.
+
+The command is the application, such as a web server. A deploy replaces the member's process with one that
+runs new code, which is called the successor.
 
 Theory of operation
 -------------------
@@ -161,7 +164,10 @@ def _warn_of_data_in_release(directory: str, data_dir: str | None) -> None:
 
 
 def _resolve_links(path: str) -> str:
-    """Resolve the links that lead somewhere. The node refuses any other as a volume that is missing."""
+    """Resolve the symbolic links in a path, except a link whose target does not exist.
+
+    Such a link is kept so that the node sees it, and refuses to start because a volume is missing.
+    """
     parent, name = os.path.split(path)
     if os.path.exists(path) or parent == path:
         return os.path.realpath(path)
@@ -250,7 +256,10 @@ class _Supervisor:
         return self._command.exited.result() or self._member.exited.result()
 
     async def _hang_up(self) -> None:
-        """End the command with its terminal, even if it takes SIGHUP for a reload."""
+        """Stop the command because the terminal was closed.
+
+        The command gets SIGHUP first. It may treat that as a request to reload, so SIGTERM follows.
+        """
         _logger.info("the terminal is closed, so the command is stopped")
         for signum in HANGUP_SIGNALS:
             self._command.forward(signum)
@@ -283,7 +292,7 @@ class _Supervisor:
         return member
 
     def _promote(self, member: MemberProcess) -> None:
-        """Make this the member whose exit stops the command."""
+        """Make this process the current member. If it exits, the supervisor stops the command."""
         self._member = member
         member.exited.add_done_callback(self._on_member_exit)
         directory = os.path.realpath(self._launch.directory)
@@ -300,7 +309,11 @@ class _Supervisor:
         await asyncio.Event().wait()  # The member's exit ends the node.
 
     async def _deploy(self, is_explicit: bool) -> Result | None:
-        """Return the result, or None if it depends on the next deploy."""
+        """Carry out one reload: replace the member if its code has changed, and then send the command SIGHUP.
+
+        ``is_explicit`` is False if ``--reload`` has noticed an edit, which needs no SIGHUP. Return the
+        result, or None if the SIGHUP and the result are postponed because another reload is already waiting.
+        """
         postponed, self._postponed = self._postponed, None
         await self._outlast_interrupt()
         answer = await self._reload_member()
@@ -344,7 +357,11 @@ class _Supervisor:
         return Result(Outcome.DEPLOYED, message)
 
     async def _reload_command(self) -> list[str] | None:
-        """Send the command SIGHUP, and return what has gone wrong. Return None if another deploy waits."""
+        """Send SIGHUP to the application's command, and return a message for each thing that went wrong.
+
+        If another reload is already waiting, send nothing and return None. The command would load that
+        reload's files before they have been checked.
+        """
         hangup, deadline = HANGUP_SIGNALS[0], self._started_at + _HANDLER_TIMEOUT
         while is_fatal := await run_in_thread(is_killed_by, self._command.process.pid, hangup):
             if time.monotonic() >= deadline:
@@ -368,7 +385,10 @@ class _Supervisor:
         return []
 
     async def _reload_member(self) -> Notice | None:
-        """Return whether the member's code has changed, or None if it has exited."""
+        """Ask the member to reload its keys, and return its answer on whether its code on disk has changed.
+
+        Return None if the member has exited.
+        """
         self._member.send(Request.RELOAD)
         warning = asyncio.get_running_loop().call_later(
             _ANSWER_TIMEOUT,
@@ -381,7 +401,11 @@ class _Supervisor:
             warning.cancel()
 
     async def _start_successor(self) -> MemberProcess | str:
-        """Return a waiting member with the new code, or the reason why not, which has been logged."""
+        """Start a second member process with the new code, and return it once it has checked that code.
+
+        The new process then waits for the old one to stop. If the start or the check fails, return the
+        reason, which has already been logged.
+        """
         if await run_in_thread(self._is_move_requested):
             return _logged("[storage] move_from has changed; restart `mosaik node` to move the log")
         try:
@@ -402,7 +426,11 @@ class _Supervisor:
         return reason
 
     def _is_move_requested(self) -> bool:
-        """Return True if the file asks for a new move. A successor would apply its options to the old URL."""
+        """Return True if ``[storage] move_from``, which moves the log to another store, has got a new value.
+
+        A deploy cannot carry out that move. It keeps the old storage URL, so the new member would apply the
+        new store's options to the old store.
+        """
         try:
             config = Config.load(self._launch.config_file, arguments=self._launch.arguments)
         except ConfigError:  # The successor reports it, unless its release knows more settings.

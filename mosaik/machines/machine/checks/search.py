@@ -13,7 +13,9 @@ from mosaik.replica.apply.versions.code import FoundMisfit
 
 
 class MisfitSearch:
-    """A `RowSearch` for the values that ``schema.stored`` allows and ``schema.code`` does not.
+    """Searches the state for a value that the log's schema allows, but that a given release cannot read.
+
+    It implements `RowSearch`. The two schemas are ``schema.stored`` and ``schema.code``.
 
     Args:
         machine: The name of the machine's class.
@@ -69,9 +71,9 @@ class MisfitSearch:
         return misfit.text if misfit else ""
 
     def _candidates(self, rows: Rows) -> Iterator[tuple[str, Any, Row | None]]:
-        """Yield the attribute, sort key and cells of each row to check.
+        """Yield the attribute name, position and (key, value) of each stored element that must be checked.
 
-        The last offending row comes first.
+        The element that failed the previous search comes first.
         """
         if self._suspect is not None:
             name, sort_key = self._suspect

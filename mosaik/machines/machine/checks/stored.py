@@ -1,4 +1,4 @@
-"""Parses the tokens of a stored value without building it."""
+"""Parse an encoded value into a tree, without creating objects of the application's classes."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -9,7 +9,10 @@ from mosaik.state_machine.values.classes import Header
 
 @dataclass(slots=True, eq=False)
 class Stored:
-    """A parsed, non-atomic value. Each part is an atom or another `Stored`, and cycles are possible."""
+    """A parsed container or object: the `header` that describes its class, and its items or field values.
+
+    Each of the `parts` is a plain value, such as a number, or another `Stored`. Cycles are possible.
+    """
 
     header: Header
     parts: list[Any]
@@ -21,7 +24,10 @@ class Stored:
 
 
 def parse(tokens: list[Any], header_of: Callable[[bytes], Header]) -> Any:
-    """Parse an unpacked cell into an atom or a `Stored`; see `cells` and `stream` for the format."""
+    """Parse the unpacked items of an encoded value into a plain value or a `Stored` tree.
+
+    `header_of` returns the description of a class by its id. See `cells` and `stream` for the format.
+    """
     if tokens[-1] is not None:
         return Stored(header_of(tokens[-1]), tokens[:-1])
     headers: list[Header] = []
@@ -49,7 +55,7 @@ def parse(tokens: list[Any], header_of: Callable[[bytes], Header]) -> Any:
 
 
 def header_ids(tokens: list[Any]) -> list[bytes]:
-    """Return the ids of the headers that an unpacked cell names."""
+    """Return the ids of the class descriptions (*headers*) in the unpacked items of an encoded value."""
     if tokens[-1] is not None:
         return tokens[-1:]
     return [it[-1] for it in tokens if it.__class__ is list and it[-1].__class__ is bytes]

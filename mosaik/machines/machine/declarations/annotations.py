@@ -36,7 +36,11 @@ def remember_scope(cls: type) -> None:
 
 
 def scope_of_function(function: Any, machine: type) -> type:
-    """Return a dummy class in whose scope `evaluate` resolves the annotations of a task's function."""
+    """Return a dummy class to pass to `evaluate` as the owner of a task function's annotations.
+
+    `evaluate` looks names up by class, but a task is a plain function. The dummy's scope has the function's
+    globals, and the local types at the class statement of `machine`.
+    """
     owner = type(function.__name__, (), {"__module__": function.__module__})
     _scopes[owner] = function.__globals__, _scopes[machine][1]
     return owner
@@ -65,7 +69,7 @@ def evaluate(annotation: Any, owner: type, where: str) -> Any:
 def require_supported(
     of: Any, where: str, check: Callable[[Any], None] = require_round_trip
 ) -> None:
-    """Raise `ConfigError` unless the type passes `check`."""
+    """Raise `ConfigError` unless values of the type `of` can be encoded, as decided by `check`."""
     try:
         check(of)
     except CodecError as error:

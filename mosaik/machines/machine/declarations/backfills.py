@@ -1,4 +1,4 @@
-"""The `backfill` decorator.
+"""The `backfill` decorator, for a method that visits every item of a large attribute in the background.
 
 A backfill's call is encoded like a command's, is part of the same schema, and is stored in a timer. So a new
 backfill comes into force as an addition, and a running one survives changes of the code as any timer does.
@@ -26,16 +26,19 @@ V = TypeVar("V")
 
 
 class Backfill(InternalCommand):
-    """A method with `backfill` and its arguments, such as ``Trail.anonymize(email)``.
+    """A call of a method that is decorated with `backfill`, such as ``Trail.anonymize(email)``.
 
-    `MachineContext.start` takes it.
+    Pass it to `MachineContext.start`. The leader then runs the method for each item of an attribute.
     """
 
     __slots__ = ()
 
 
 class BackfillMethod(TypedMethod[Any, Any]):
-    """A backfill's method. It takes a key and a row of the attribute `over`, then the call's arguments."""
+    """A method that is decorated with `backfill`, and so is called for each item of the attribute `over`.
+
+    It takes the item's key and value, and then the arguments with which the backfill was started.
+    """
 
     leading_parameters = 3
 
@@ -50,7 +53,10 @@ class BackfillMethod(TypedMethod[Any, Any]):
             )
 
     def source_in(self, attributes: Mapping[str, Attribute]) -> str:
-        """Return the stored name of the attribute that this backfill visits, or raise `ConfigError`."""
+        """Return the name under which the attribute that this backfill visits is stored.
+
+        Raise `ConfigError` unless that attribute is a `Table`, or a dict whose items are stored separately.
+        """
         mappings = {it.label: name for name, it in attributes.items() if _has_keyed_rows(it)}
         if self.over not in mappings:
             raise ConfigError(
@@ -99,6 +105,8 @@ class _BackfillDecorator(Protocol):
 
 def backfill(over: str, *, name: str | None = None) -> _BackfillDecorator:
     """Declare a method of a `Machine` that the leader calls for each row of an attribute, between commands.
+
+    Use it to update a large dict or `Table` in the background. A *row* is the value of one key.
 
     The method takes the key, the row, and then annotated arguments as a command does. It may do all
     that a command may, and returns None. `MachineContext.start` starts the backfill, for all rows

@@ -1,4 +1,4 @@
-"""Enforce or refuse Pydantic's constraints on an argument that no model validates.
+"""Enforce or refuse Pydantic constraints, such as ``Field(gt=0)``, on the arguments of commands and queries.
 
 Pydantic checks ``Annotated[int, Field(gt=0)]`` only in a model, and msgspec ignores it. So each constraint
 that msgspec has too is added as a `msgspec.Meta`, which the caller and the receiver both check. Any other
@@ -51,7 +51,10 @@ def with_enforced_constraints(of: Any, where: str) -> Any:
 
 
 def require_plain_default(default: Any, where: str) -> None:
-    """Refuse ``count: int = Field(gt=0)``, in which the field would be the default value."""
+    """Raise `ConfigError` if an argument's default is a Pydantic field, as in ``count: int = Field(gt=0)``.
+
+    Outside a Pydantic model, the `Field` object itself would become the default value.
+    """
     if _is_field_info(default):
         raise ConfigError(
             f"{where}: Field() is no default of an argument. Write "
@@ -106,7 +109,10 @@ def _limits_in(metadata: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _limited(of: Any, limits: dict[str, Any]) -> Any:
-    """Put limits on a type, or on each member of a union except None."""
+    """Return the type `of` with `msgspec.Meta(**limits)`. Raise `TypeError` if msgspec cannot check them.
+
+    In a union, each member except None is annotated.
+    """
     members: list[Any] = []
     for member in union_members(of):
         cls = class_in(member)

@@ -1,4 +1,4 @@
-"""`Defaults`: the values of the attributes and fields that are missing from the stored rows.
+"""`Defaults`: the default values that the log records for a `Machine`'s attributes and their fields.
 
 An attribute without rows has its default, and so has a field that a stored record lacks. If that were the
 default in the code, an edit would change the state. So the log records it, and the code's default applies
@@ -15,7 +15,10 @@ from mosaik.state_machine.protocol.schema_change import SchemaChange
 
 
 class Defaults(NamedTuple):
-    """The decoded default values that the log records in one `MachineSpec`.
+    """The decoded default values of attributes and fields, as one `MachineSpec` in the log records them.
+
+    A value that was never stored reads as its recorded default, so editing a default in the code does not
+    change the existing state.
 
     Where the spec records no default, the default in the code applies.
 
@@ -33,21 +36,29 @@ class Defaults(NamedTuple):
     contradicted: Mapping[object, tuple[str, SchemaChange]] = MappingProxyType({})
 
     def refusals(self, flags: Container[str]) -> dict[object, SchemaChange]:
-        """Return the reason for refusal of each default that rows rely on, but that this code's type forbids.
+        """Return an error for each recorded default that the state relies on, but this code's type forbids.
 
-        `flags` are the usage flags that are set. They tell which defaults the rows rely on.
+        A command relies on a new attribute's or field's default by not storing the value. It then sets a
+        marker in the state, a *usage flag*. `flags` are the markers that are set.
         """
         return {key: refusal for key, (flag, refusal) in self.contradicted.items() if flag in flags}
 
     def without_unfit(self) -> "Defaults":
-        """Return only the defaults that this code's types allow. Only a migration may see the others."""
+        """Return a copy without the recorded defaults that this code's types do not allow.
+
+        Only a migration may see those defaults.
+        """
         return self._replace(
             attributes={name: it for name, it in self.attributes.items() if name not in self.unfit},
             fields={key: it for key, it in self.fields.items() if key not in self.unfit},
         )
 
     def of_field(self, cls: Any, field: RecordField) -> Any:
-        """Return a field's default, or raise `TypeError` if it has no fixed one."""
+        """Return a field's default from the log, or else from the code.
+
+        Raise `TypeError` if the field has no constant default, or if its recorded default is unusable in this
+        code.
+        """
         key = cls, field.name
         if key in self.fields:
             return self.fields[key]

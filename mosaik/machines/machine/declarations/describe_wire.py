@@ -31,7 +31,10 @@ from mosaik.machines.schema.wire import Form, Nested, Retirement, ShortSlot, Slo
 
 
 class WireDescriber:
-    """Describes how the calls of one version are encoded, and collects the `Form` of each class."""
+    """Describes for the schema how the arguments of calls are encoded at one machine version.
+
+    `forms` collects the encodings of the classes that occur within those arguments.
+    """
 
     def __init__(self, version: int, tag_of: Callable[[Any], str]) -> None:
         self._version = version
@@ -118,7 +121,10 @@ class WireDescriber:
         return {key: short_slot(slot) for key, slot in slots.items()}
 
     def _described_fields(self, part: Record) -> Iterator[tuple[str, tuple[str, Slot]]]:
-        """Yield (encoded key, (name in the code, slot)) for each field that exists at this version."""
+        """Yield (encoded key, (name in the code, `Slot`)) for each field that exists at this version.
+
+        The `Slot` describes how the field's value is encoded.
+        """
         added = added_fields(part)
         config = getattr(class_of(part), "__struct_config__", None)
         keyed = {stored_key(part, it): (at, it) for at, it in enumerate(part.fields)}

@@ -1,4 +1,4 @@
-"""Save and restore the event history of a `Machine` as chunks of its snapshot.
+"""Save and restore the events that a `Machine` has published with `emit`, as chunks of its snapshot.
 
 The event chunks precede the chunks of the rows, and start with `_PREFIX`. A machine that has emitted nothing
 writes none.
@@ -16,13 +16,13 @@ _PREFIX: Final = b"\0events"
 
 
 def snapshot_events(history: EventHistory) -> Iterator[bytes]:
-    """Copy the history now, and return an iterator over its chunks."""
+    """Copy the stored events now, and return an iterator over their chunks for a snapshot."""
     chunks = history.snapshot() if history.revision else ()
     return (_PREFIX + chunk for chunk in chunks)
 
 
 def restore_events(history: EventHistory, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Replace the history with that of a snapshot, and return the remaining chunks."""
+    """Replace the events in `history` with those at the start of a snapshot, and return its other chunks."""
     remaining = iter(chunks)
     first = next(remaining, None)
     remaining = remaining if first is None else chain([first], remaining)

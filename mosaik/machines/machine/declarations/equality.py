@@ -50,9 +50,10 @@ def _owner_of_eq(cls: Any) -> Any:
 
 
 def compares_as(name: str, member: Enum) -> str:
-    """Return `Member.compares_as`, the text that identifies an enum member as the key of a container.
+    """Return a text for the schema that tells which key an enum member is in a dict, set or `Table`.
 
-    That is the sort key of a tuple or UUID member, the original's stored name for an alias, and otherwise "".
+    For a member that is a tuple or UUID, the text shows the bytes by which it is sorted. For an alias, it is
+    the stored name of the original member. Otherwise it is "". See `Member.compares_as`.
     """
     if isinstance(member, tuple | UUID):
         with suppress(TypeError):

@@ -139,7 +139,10 @@ def _is_known(cls: type) -> bool:
 
 
 def _is_frozen_record(cls: Any) -> bool:
-    """Return True if a class is declared frozen. Unlike `is_frozen`, this ignores how it compares."""
+    """Return True if a dataclass, struct, attrs class or Pydantic model is declared as frozen.
+
+    Unlike `is_frozen`, this ignores how the class compares its instances.
+    """
     if is_model(cls):
         return bool(cls.model_config.get("frozen"))
     if options := getattr(cls, "__struct_config__", getattr(cls, "__dataclass_params__", None)):

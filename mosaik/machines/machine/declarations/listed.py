@@ -34,7 +34,7 @@ def read_listed(owner: str, events: object, rejections: object) -> Listed:
 
 
 def require_describable(rejection: type[Rejected]) -> None:
-    """Raise `ConfigError` unless all attributes of a listed rejection can be encoded."""
+    """Raise `ConfigError` unless all attributes of a `Rejected` subclass in `rejections=` can be encoded."""
     name = rejection.__name__
     try:
         fields = rejection_fields(rejection)
@@ -50,7 +50,7 @@ def require_describable(rejection: type[Rejected]) -> None:
 
 
 def spell_annotation(of: Any) -> str:
-    """Return a type as a module that has imported its classes would write it."""
+    """Return a type as source text without module prefixes, such as ``list[Order]``, for error messages."""
     return of.__name__ if isinstance(of, type) else re.sub(r"[\w.<>]+\.", "", str(of))
 
 

@@ -1,4 +1,4 @@
-"""`Local`: the mark of an attribute that belongs to one process, and is not state."""
+"""`Local`: the annotation for a `Machine`'s attribute that belongs to one process, and is not replicated."""
 
 import re
 from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar, get_args, get_origin

@@ -1,4 +1,4 @@
-"""`RowSchema`: the schema in force for the rows, side by side with the schema of this node's code.
+"""`RowSchema`: the schema of the stored state as the log records it, beside the schema of this node's code.
 
 Theory of operation
 -------------------
@@ -33,9 +33,10 @@ from mosaik.machines.schema.renames import (
 
 
 class StoredField(NamedTuple):
-    """A field or private attribute that this code declares on a class which the rows may store.
+    """A field or private attribute that this code declares on a class which may be stored in the state.
 
-    `is_in_force` tells whether the schema in force has the field too.
+    `tag` is the class's name in the schema. `is_in_force` tells whether the schema that the log records has
+    the field too.
     """
 
     cls: Any
@@ -50,7 +51,9 @@ class StoredField(NamedTuple):
 
 
 class RowSchema(NamedTuple):
-    """The schema in force and this code's schema, both with the class tags that this code uses.
+    """The group's current schema from the log beside this code's schema. They differ during an upgrade.
+
+    Both refer to each class by the name (*tag*) that it has in this code.
 
     Attributes:
         stored: What the rows may hold.
@@ -71,7 +74,7 @@ class RowSchema(NamedTuple):
     in_force: Schema
 
     def fields(self) -> Iterator[StoredField]:
-        """Yield this code's fields and private attributes of every record class that the rows may hold."""
+        """Yield this code's fields and private attributes of each dataclass-like class in the state."""
         for cls, tag in self.tags.items():
             if tag in self.stored.classes and self.code.classes[tag].kind is ClassKind.RECORD:
                 known = {*self.stored.classes[tag].fields, *self.stored.classes[tag].private}
@@ -79,9 +82,10 @@ class RowSchema(NamedTuple):
                     yield StoredField(cls, tag, field, field.stored_name in known)
 
     def with_stored(self, version: int, stored: Schema) -> "RowSchema":
-        """Return a copy which assumes that the rows have the schema `stored` at `version`.
+        """Return a copy which assumes that the state is stored with the schema `stored` at `version`.
 
-        A migration passes the schema that the marks in this code give for that version.
+        A migration passes the schema that this code's `Since` and `Retired` annotations give for that
+        version.
         """
         return self._replace(version=version, stored=stored, recorded_tags={})
 
@@ -93,7 +97,10 @@ def bind(
     code: Schema,
     tags: Mapping[Any, str],
 ) -> RowSchema:
-    """Build a `RowSchema`: detect the classes that this code has renamed, and apply their new tags."""
+    """Combine the log's schema `in_force` and this code's schema `code` into a `RowSchema`.
+
+    The classes that this code has renamed are detected, and get their new names in both schemas.
+    """
     renames = find_renames(in_force, code, recorded.history)
     in_force, code = renamed_schema(in_force, renames), code.state
     return RowSchema(

@@ -1,4 +1,4 @@
-"""Find out whether the calling thread is running a command, query or hook of any `Machine`.
+"""Find out whether the calling thread is running a command, query or migration of any `Machine`.
 
 The answer comes from asking every instance, so that a command need not announce itself.
 """
@@ -10,17 +10,17 @@ _runners: Final = WeakValueDictionary[int, Any]()
 
 
 def track(runner: object) -> None:
-    """Register a `Runner`, so that `is_running` and `active_runner` see its transactions."""
+    """Register a machine's `Runner`, so that `is_running` and `active_runner` check that machine too."""
     _runners[id(runner)] = runner
 
 
 def is_running() -> bool:
-    """Return True if the calling thread is in a transaction of any machine."""
+    """Return True if the calling thread is running a command, query or migration of any machine."""
     return active_runner() is not None
 
 
 def active_runner() -> Any:
-    """Return the `Runner` of the calling thread's transaction, or None."""
+    """Return the `Runner` of the machine whose command, query or migration this thread runs, or None."""
     # Unlike an iterator, this list is safe from other threads that create machines.
     runners = (reference() for reference in _runners.valuerefs())
     return next((each for each in runners if each and each.current.transaction is not None), None)

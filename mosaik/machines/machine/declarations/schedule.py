@@ -1,4 +1,4 @@
-"""The timers of a `Machine`: commands that run at a later log time.
+"""The timers of a `Machine`: commands that are stored in its state (its *rows*) to run at a later time.
 
 Theory of operation
 -------------------
@@ -147,7 +147,7 @@ def _size(timer: Timer | None) -> int:
 
 
 def sort_key_of(timer: Timer) -> bytes:
-    """Return the sort key of a timer's row."""
+    """Return the bytes under which a timer is stored. They order the timers by due time, and then by key."""
     return timer.due_ms.to_bytes(8) + timer.key.encode()
 
 
@@ -207,7 +207,10 @@ def failed_timers_in(rows: Rows) -> Iterator[Timer]:
 def retry_changes(
     rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int, sweep: Sweep | None = None
 ) -> list[Change]:
-    """Return the row changes that reschedule a timer after its command or its sweep has failed."""
+    """Return the changes to the state that reschedule a failed timer, and count its failure.
+
+    `sweep` is the background job, such as an index build, that the timer drives, if any.
+    """
     delay_ms = retry_delay_ms(failures.attempts, _FIRST_RETRY_MS)
     if sweep is not None and sweep.kind is SweepKind.INDEX:
         delay_ms = min(delay_ms, _MAX_INDEX_RETRY_MS)
@@ -243,7 +246,10 @@ def measure_timers(rows: Rows) -> list[tuple[str, int, int]]:
 
 
 class TimerChanges:
-    """Collects the timers that one command starts and cancels, and turns them into row changes."""
+    """Collects the timers that one command starts and cancels, and turns them into changes to the state.
+
+    A timer may drive a *sweep*: a background pass over an attribute, such as a backfill or an index build.
+    """
 
     def __init__(self, rows: Rows) -> None:
         self._rows: Final = rows
@@ -255,7 +261,11 @@ class TimerChanges:
     def start(
         self, key: object, command: bytes, now_ms: int, after: object, sweep: Sweep | None = None
     ) -> None:
-        """Stage a timer or a backfill of the application. Raise `ConfigError` if it exceeds a limit."""
+        """Add a timer or backfill of the application, which is due `after` seconds from `now_ms`.
+
+        Nothing is stored until `changes` is applied. Raise `ConfigError` if an argument is invalid, a limit
+        is exceeded, or a backfill would replace a timer or be replaced.
+        """
         key = check_key(key)
         old = self._timer(key)
         if old is not None and (sweep is not None or self.sweep(key) is not None):
@@ -284,14 +294,20 @@ class TimerChanges:
         self.stage(key, timer, sweep)
 
     def cancel(self, key: str) -> None:
-        """Stage the removal of an application's timer or backfill. mosaik's own sweeps are not cancelled."""
+        """Note the removal of the application's timer or backfill with this key, if there is one.
+
+        The timers of mosaik's own background jobs, such as index builds, are left alone.
+        """
         if self._timer(key) is None:
             return
         if (sweep := self.sweep(key)) is None or sweep.kind is SweepKind.BACKFILL:
             self.stage(key, None)
 
     def stage(self, key: str, timer: Timer | None, sweep: Sweep | None = None) -> None:
-        """Set the timer with this key, and the sweep that it drives. None removes the timer or the sweep."""
+        """Note the new value of the timer `key`, for `changes`. None removes the timer.
+
+        `sweep` is the progress of the background job that the timer drives, or None if it drives none.
+        """
         self._bytes += _size(timer) - _size(self._timer(key))
         self._staged[key] = timer
         if sweep is None:
@@ -303,7 +319,7 @@ class TimerChanges:
         return self._staged[key] if key in self._staged else find_timer(self._rows, key)
 
     def sweep(self, key: str) -> Sweep | None:
-        """Return the sweep that the timer `key` drives once the staged changes apply, or None."""
+        """Return the background job that the timer `key` drives after the collected changes, or None."""
         return self._sweeps.get(key) if key in self._staged else find_sweep(self._rows, key)
 
     def has_staged(self, key: str) -> bool:
@@ -314,7 +330,7 @@ class TimerChanges:
         return next(((timer, sweep) for timer, sweep in pairs if timer), None)
 
     def reversal(self, key: str) -> Callable[[], None]:
-        """Return a function that undoes any later staged change to the timer `key`."""
+        """Return a function that resets the collected change of the timer `key` to what it is now."""
         was_staged, timer, sweep = key in self._staged, self._timer(key), self._sweeps.get(key)
 
         def reverse() -> None:

@@ -1,4 +1,4 @@
-"""The `task` decorator.
+"""The `task` decorator, for functions that the leader runs after a command has committed.
 
 A task's call is encoded like a command's, under a name with `TASK_PREFIX`, and is part of the same schema. So
 a new task or argument comes into force as an addition, and enqueued calls survive changes of the code as
@@ -53,7 +53,7 @@ _MAX_NAME: Final = 100
 
 
 class TaskOptions(NamedTuple):
-    """The arguments of the `task` decorator. The log does not record them, so the leader's code decides."""
+    """The arguments of the `task` decorator. They are not logged, so those in the leader's code apply."""
 
     attempts: int | None
     timeout: float
@@ -94,7 +94,10 @@ class TaskMethod(Method):
         return hasattr(self, "call")
 
     def declare_for(self, machine: type) -> None:
-        """Create the struct for this task's calls, once a machine lists it and its types can be resolved."""
+        """Create the struct class that holds this task's arguments, unless it exists.
+
+        This waits until `machine` lists the task in ``tasks=``, when the annotations can be resolved.
+        """
         if not self.is_listed:
             self.owner = scope_of_function(inspect.unwrap(self.function), machine)
             parameters = self._declare_arguments(f"task {self.task_name}")
@@ -136,7 +139,7 @@ def _require_failure_handler(function: Any, on_failure: Any) -> None:
 
 
 class TaskRequest(Generic[P]):
-    """A task with the options of one call. `Task.using` returns it."""
+    """A task together with the delay, key and queue for its `enqueue` method. `Task.using` returns it."""
 
     def __init__(
         self,
@@ -175,7 +178,10 @@ class TaskRequest(Generic[P]):
         return request.id
 
     def _runner(self, verb: str) -> Any:
-        """Return the `Runner` whose command is running."""
+        """Return the `Runner` of the machine whose command is running on this thread.
+
+        Raise `ConfigError` if no command is running, or if the machine does not list this task.
+        """
         runner, name = active_runner(), self._method.function.__name__
         if runner is None or runner.current.transaction.access.is_query:
             raise ConfigError(

@@ -1,1 +1,1 @@
-"""Run the commands, queries and hooks of a `Machine` on its rows, and compute their effects."""
+"""Run the commands, queries and migrations of a `Machine`, and compute the changes that the log will hold."""

@@ -1,4 +1,8 @@
-"""Find the recorded defaults, not yet in force, that this code's types forbid; see `pending_defaults`."""
+"""Find the defaults that another release has recorded in the log, and that this code's types forbid.
+
+They belong to attributes, fields and arguments that the log's schema does not have yet; see
+`pending_defaults`.
+"""
 
 from collections.abc import Container
 from typing import Any
@@ -15,9 +19,10 @@ from mosaik.state_machine.protocol.schema_change import SchemaChange, needs_mark
 
 
 def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[Any, SchemaChange]:
-    """Return the calls whose argument types forbid a default that the log recorded for a pending argument.
+    """Return the commands in which a new argument's type forbids the default that the log records for it.
 
-    The result maps the class of each such call to the reason for refusing it.
+    Another release has then added an argument with the same name and another type. The result maps the class
+    of each such call to the reason for refusing it.
     """
     in_force = recorded_calls(spec).parts
     pending = {path: it for path, it in call_defaults_of(spec).items() if path not in in_force}
@@ -35,9 +40,10 @@ def contradicted_arguments(definition: Definition, spec: MachineSpec) -> dict[An
 def contradicted_defaults(
     definition: Definition, spec: MachineSpec, flags: Container[str]
 ) -> list[SchemaChange]:
-    """Return why this code is refused for each pending default that is in use, but that its types forbid.
+    """Return an error for each default from another release that is in use, but unfit for this code's types.
 
-    `flags` are the usage flags that are set. They tell which defaults are in use.
+    This concerns only attributes, fields and arguments that the log's schema does not have yet. `flags` are
+    the *usage flags*: the markers in the state that tell on which of those defaults a command has relied.
     """
     defaults = read_defaults(definition.state, definition.row_schema(spec))
     arguments = contradicted_arguments(definition, spec) if ARGUMENTS_FLAG in flags else {}

@@ -65,7 +65,9 @@ _ANYTHING: Final[Type] = (ANY,)
 
 
 class Converter:
-    """Converts values to the types of `schema`. `tags` has the tag of each class of this code.
+    """Converts values to the types of `schema`, such as a `str` to a `StrEnum` member or a dict to a `Table`.
+
+    `tags` has the name that each class of this code has in the schema.
 
     Attributes:
         text_enums: The names of the text enums that only other code has. Their members are `Unknown`.
@@ -88,11 +90,15 @@ class Converter:
         return self._cell(name, cell, self._schema.attributes[name].type, access)
 
     def row_value(self, name: str, cell: Cell, access: Access) -> Cell:
-        """Convert the value of a row."""
+        """Convert the encoded value of one element of the container `name` to its type in the schema."""
         return self._cell(name, cell, self._argument(name, -1), access)
 
     def row_key(self, name: str, cell: Cell, access: Access, *, is_indexed: bool) -> Cell:
-        """Convert the key of a row. It keeps its identity and its sort key, because it stays equal."""
+        """Convert the encoded key of one element of the container attribute `name` to its type in the schema.
+
+        The converted key equals the old one, so the element keeps its position and is found as before.
+        `is_indexed` is True for a dict, whose keys are stored together with a second form for lookups.
+        """
         if not is_indexed:
             return self._cell(name, cell, self._argument(name, 0), access)
         exact = split_key(cell)[1] if type(cell) is bytes else cell
@@ -102,7 +108,10 @@ class Converter:
         return converted if type(converted) is str else join_key((identity_of(cell), converted))
 
     def change(self, change: Change, kind: int, access: Access) -> Change:
-        """Convert the key and value in one row change. `kind` tells how the changed attribute is stored."""
+        """Convert the key and the value that one change to the state writes.
+
+        `kind` tells how the changed attribute is stored: as `VALUE`, `SORTED` or `INDEXED`.
+        """
         operation, name, *rest = change
         if operation == DEFINE and kind == VALUE:
             return DEFINE, name, VALUE, self.head(name, rest[1], access)
@@ -116,7 +125,7 @@ class Converter:
         return _merged(_containers(self._schema.attributes[name].type, None), at)
 
     def _cell(self, name: str, cell: Cell, of: Type, access: Access) -> Cell:
-        """Convert a cell to the type `of`. Return the same object if nothing needs conversion."""
+        """Convert an encoded value to the type `of`. Return the same object if nothing needs conversion."""
         walk = _Walk(self._schema, self._tags, self._classes, self.text_enums)
         converted = walk.convert(access.decode(cell, name, shared=False), of)
         return access.encode(converted, name) if walk.has_converted else cell
@@ -127,7 +136,7 @@ class Converter:
 
 
 class PendingConversion:
-    """Converts between the stored types and this code's, while the code's schema is not yet in force.
+    """Converts between the stored types and this code's types, while an upgrade to this code is unfinished.
 
     Attributes:
         names: The attributes whose values need conversion.
@@ -149,7 +158,7 @@ class PendingConversion:
         self._to_stored = Converter(schema.stored, schema.tags)
 
     def with_converted(self, defaults: Defaults) -> Defaults:
-        """Return the recorded defaults with the types of this code."""
+        """Return the log's `defaults`, with those of attributes converted to this code's types."""
         attributes = {
             name: self.to_code.attribute(name, copy_value(each)) if name in self.names else each
             for name, each in defaults.attributes.items()
@@ -186,7 +195,7 @@ class PendingConversion:
 
 
 class _Walk:
-    """The conversion of one value, whose parts may be shared or cyclic."""
+    """The recursive conversion of one value to a type. The value may contain shared objects and cycles."""
 
     def __init__(
         self,
@@ -257,7 +266,10 @@ class _Walk:
         return [it for it in references if classes[it.name].kind is ClassKind.TYPED_DICT]
 
     def _types_of(self, value: Any, names: Names, parts: Sequence[Any], of: Type) -> list[Type]:
-        """Return the type of each part. In a union, that is what any alternative allows there."""
+        """Return the expected type of each of a value's `parts`: its fields, items, or keys and values.
+
+        If `of` is a union, a part may have any type that one of the union's members allows at that place.
+        """
         if (tag := self._tags.get(value.__class__, "")) in self._schema.classes and names:
             own = [it for it in of if isinstance(it, Reference) and it.name == tag]
             stored = stored_names(value.__class__)
@@ -283,7 +295,10 @@ def _allows_text(of: Type, text: str) -> bool:
 
 
 def _containers(of: Type, kind: str | None, length: int | None = None) -> list[Container]:
-    """Return the members of a union that can hold a container of this kind, or all for None."""
+    """Return the container types in the union `of` that accept a value of the class named `kind`.
+
+    If `kind` is None, any kind is accepted. A tuple type of fixed size must also have this `length`.
+    """
     found = [Container("", (_ANYTHING,))] if ANY in of else []
     for each in of:
         if not isinstance(each, Container) or kind not in (None, *CONTAINERS[each.name]):

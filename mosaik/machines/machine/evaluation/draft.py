@@ -1,4 +1,4 @@
-"""`Draft`: the rows on which the leader runs commands and hooks, ahead of their commit."""
+"""`Draft`: the leader's working copy of the state, on which it runs commands before they commit."""
 
 from dataclasses import dataclass
 
@@ -18,12 +18,12 @@ from mosaik.machines.machine.sweeps.store import Sweep
 
 @dataclass(slots=True)
 class Draft:
-    """The leader's private copy of the rows, which includes the effects of uncommitted commands.
+    """The leader's private copy of the state (`rows`), which includes the changes of uncommitted commands.
 
-    `event_revision` is the revision of the newest event. The other fields serve a migration.
-    `follows_commands` is True if any command was applied before the migration. `row_check` has
-    checked an earlier copy of the rows against the new machine spec. `usage_flags` are the flags to
-    set together with that spec.
+    `event_revision` is the number of the newest event. The other fields serve a migration to a new schema.
+    `follows_commands` is True if any command was applied before the migration. `row_check` has checked an
+    earlier copy of the state against the new schema. `usage_flags` are markers to store together with that
+    schema, which say that commands rely on certain defaults.
     """
 
     rows: Rows

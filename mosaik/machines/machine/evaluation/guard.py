@@ -1,4 +1,4 @@
-"""`SchemaGuard`: fails a call that uses a value which this code or the schema in force does not allow."""
+"""`SchemaGuard`: fails a call that uses a value which this code or the log's schema does not allow."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -19,7 +19,10 @@ from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 class SchemaGuard:
-    """Checks the reads and writes of calls. It exists only while this code differs from the log's schema."""
+    """Checks that commands and queries use only values that both this code and the log's schema allow.
+
+    It exists only while the two differ, as during a rolling upgrade.
+    """
 
     def __init__(self, state: DeclaredState, schema: RowSchema) -> None:
         self._attributes: Final = state.attributes
@@ -29,9 +32,10 @@ class SchemaGuard:
         self._removed: Final = Difference(schema.stored, schema.code, former)
 
     def reader(self, name: str, head: Head, access: Access) -> Callable[[Row | None], None] | None:
-        """Return a function that raises for a row of an attribute if this code's types do not allow the row.
+        """Return a function that checks a stored element of the attribute `name` before a call reads it.
 
-        Return None if no row of the attribute can need that check.
+        The function raises if this code's types do not allow the element. Return None if no element of the
+        attribute can need that check.
         """
         if name not in self._attributes or not self._removed.concerns(name, access.rows):
             return None
@@ -44,7 +48,7 @@ class SchemaGuard:
             raise access.failure
 
     def require_storable(self, changes: Iterable[Change], access: Access) -> None:
-        """Raise if a command's row changes store a value that the schema in force or this code lacks."""
+        """Raise if a command's changes store a value that the log's schema or this code does not allow."""
         code = self._schema.code
         for name, head, row in self._written(changes, access):
             misfit, field = None, Field()
@@ -105,8 +109,8 @@ def require_not_omitted(
 ) -> None:
     """Raise `AdditionNotInForce` if saving an object would lose the value of one of its extra fields.
 
-    `value` was stored as an extra field or attribute, which this code now declares as `field`. Until that
-    field is in force, a row omits it whenever it equals its default.
+    Older code stored `value` as an undeclared field or attribute, which this code now declares as `field`.
+    Until the log's schema has that field, it is left out of the stored object whenever it equals its default.
     """
     defaults = omitted.get(cls, {})
     if (

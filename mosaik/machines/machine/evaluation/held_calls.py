@@ -1,4 +1,4 @@
-"""Check that the calls stored in timers and tasks fit a new schema, before that comes into force."""
+"""Check that the calls stored in timers and tasks fit a new schema, before the group switches to it."""
 
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
@@ -33,9 +33,10 @@ def require_held_calls_fit(
     new: MachineSpec,
     check: Callable[[], None],
 ) -> None:
-    """Raise `RowDoesNotFit` if a timer or task has a call that the machine spec ``new`` would refuse.
+    """Raise `RowDoesNotFit` if a timer or task has stored a call that the schema in ``new`` would refuse.
 
-    ``old`` is the spec in force. ``check`` is called for each call, and may raise to end the search.
+    ``old`` has the group's current schema. ``check`` is called for each call, and may raise to end the
+    search.
     """
     _require_commands_of_timers(definition, rows, new.version)
     _require_kept_commands(definition, rows, old, new.version, check)
@@ -46,7 +47,10 @@ def require_held_calls_fit(
 
 
 def judge_held_calls(machine: str, old: MachineSpec, new: MachineSpec, rows: Rows) -> Iterator[str]:
-    """For each call stored in a timer or task, yield why ``new`` refuses its arguments, or ""."""
+    """For each call stored in a timer or task, yield why the schema in ``new`` refuses its arguments, or "".
+
+    Nothing is yielded if ``new`` removes no argument or value that the schema in ``old`` allows.
+    """
     removals = _Removals(machine, old, new)
     for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
         try:
@@ -79,7 +83,7 @@ def _require_commands_of_timers(definition: Definition, rows: Rows, version: int
 def _require_kept_commands(
     definition: Definition, rows: Rows, old: MachineSpec, version: int, check: Callable[[], None]
 ) -> None:
-    """Refuse to remove a command that a task has returned and that is still waiting to be applied."""
+    """Raise `RowDoesNotFit` if an upgrade removes a command that a task returned and that is yet to run."""
     methods = (each.method for each in definition.commands.values())
     unaffected = {each.name for each in methods if not old.version < each.retired <= version}
     ending = recorded_calls(old).calls.keys() - unaffected
@@ -108,7 +112,7 @@ def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
 
 
 class _Removals:
-    """Checks calls against the arguments and values that a new machine spec retires or narrows."""
+    """Checks stored calls for arguments and values that the old schema allows, and the new schema removes."""
 
     def __init__(self, machine: str, old: MachineSpec, new: MachineSpec) -> None:
         before, after = recorded_calls(old), recorded_calls(new)
@@ -125,5 +129,5 @@ class _Removals:
         self.may_refuse = bool(narrower or pinned)
 
     def check(self, call: bytes) -> None:
-        """Raise `Lacking` if the new spec refuses an encoded call, or a default that the call leaves out."""
+        """Raise `Lacking` if the new schema refuses an encoded call, or a default that it leaves out."""
         self._retirement.apply(self._narrowing.apply(call))

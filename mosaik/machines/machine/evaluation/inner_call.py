@@ -1,4 +1,4 @@
-"""`InnerCall`: a command that another command or a hook calls."""
+"""`InnerCall`: undoes a command that another command or a migration has called directly, if it raises."""
 
 from collections.abc import Iterable
 from typing import Any, Final

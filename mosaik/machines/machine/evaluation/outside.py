@@ -1,4 +1,4 @@
-"""Guard the state of a joined `Machine` against code that runs outside its commands, queries and hooks.
+"""Protect the state of a `Machine` in a group from code that runs outside commands, queries and migrations.
 
 Theory of operation
 -------------------
@@ -37,7 +37,7 @@ class Outside:
         return None if get_ident() == self._loop_thread else self.running
 
     def refusal(self, error: ConfigError) -> ConfigError:
-        """Return `error` for a refused write, and also fail any command or hook that runs on another thread.
+        """Return `error` for a refused write, and fail any command or migration running on another thread.
 
         That command may have handed its work to this thread, and must not succeed with the write
         missing.

@@ -1,4 +1,4 @@
-"""Runs a `Pack`, the many commands of a bulk import in one log entry, as if they had run one by one.
+"""Run a *pack*, the many commands of a bulk import that share one log entry, as if they ran one by one.
 
 Theory of operation
 -------------------
@@ -51,7 +51,7 @@ _Admitted = tuple[Any, Context]
 
 
 class PackRun:
-    """Runs the calls of one `Pack` and advances `draft`, the leader's uncommitted rows.
+    """Runs the commands of one `Pack` on `draft`, the leader's uncommitted copy of the state.
 
     ``admit`` decodes a call, or raises if the call must not run.
     """
@@ -75,7 +75,10 @@ class PackRun:
         self._size = _FRAMING
 
     def run(self, calls: Iterable[bytes], room: int, election_timeout: float) -> Evaluated:
-        """Run calls in order until one does not succeed or the effects would exceed `room` bytes."""
+        """Run calls in order until one does not succeed, time is up, or the changes exceed `room` bytes.
+
+        Return the combined effects, whose result is the number of calls that have succeeded.
+        """
         remaining = self._within_limits(read_ahead(self._admitted(calls)), election_timeout)
         draft, total = self._draft, self._total
         while (last := self._run_transaction(remaining, room)) is not None:
@@ -84,7 +87,10 @@ class PackRun:
         return Evaluated(total, encode_effects(total), None)
 
     def _admitted(self, calls: Iterable[bytes]) -> Iterator[_Admitted]:
-        """Yield the decoded calls up to the first that is refused. Admission does not read the rows."""
+        """Decode and yield the calls, each with a copy of its context variables, up to the first invalid one.
+
+        Decoding does not read the state, so it may run ahead of the calls.
+        """
         for call in calls:
             variables = self._isolation.run(copy_context)
             try:

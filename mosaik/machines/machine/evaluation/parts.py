@@ -1,4 +1,4 @@
-"""Divide the effects of a migration among log entries."""
+"""Divide the *effects* of a migration, which are its changes and events, among several log entries."""
 
 from collections.abc import Iterator
 from typing import Any, Final

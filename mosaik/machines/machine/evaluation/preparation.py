@@ -1,4 +1,4 @@
-"""`Preparation`: runs `migrate` and adapts the rows, so that a new version or schema can take effect.
+"""`Preparation`: runs `migrate` and adapts the stored state, so that a new version or schema can take effect.
 
 Theory of operation
 -------------------
@@ -63,7 +63,7 @@ ORIGIN: Final = "@origin"
 
 
 class InForce(NamedTuple):
-    """The machine spec in force, with the schema, defaults and codecs that the runner derived from it."""
+    """The group's current version and schema from the log (`spec`), with the objects derived from them."""
 
     spec: MachineSpec
     schema: RowSchema
@@ -73,9 +73,10 @@ class InForce(NamedTuple):
 
 
 class Hooks(NamedTuple):
-    """What is needed to call a machine's `migrate` and `on_new_cluster`.
+    """What is needed to call a machine's two *hooks*, `migrate` and `on_new_cluster`.
 
-    `in_transaction` opens a transaction on the draft, through which the machine's attributes are then read.
+    `in_transaction` opens a transaction on the leader's working copy of the state. The machine's attributes
+    are then read and written through that transaction.
     """
 
     machine: Any
@@ -85,9 +86,10 @@ class Hooks(NamedTuple):
 
 
 class Preparation:
-    """Computes the row changes that take the state from the machine spec in force to the next one.
+    """Computes the changes that take the state from the current version and schema to those in `spec`.
 
-    At the start of a cluster, the next spec is the one in force, and the preparation is needed for the hooks.
+    At the start of a cluster, `spec` is the current one, and the preparation only serves to run
+    `on_new_cluster` and `migrate`.
     """
 
     def __init__(
@@ -119,7 +121,10 @@ class Preparation:
         self._defaults = _defaults_before(definition, old, rows, spec)
 
     def run(self) -> CommandEffects:
-        """Run the hooks and adapt the draft's rows to the new machine spec. Return the changes and events."""
+        """Run `on_new_cluster` and `migrate` if due, and fit the state to the new schema.
+
+        Return the changes and events for the log.
+        """
         old, spec, rows = self._old.spec, self._spec, self._rows
         migrates = self._reached < spec.version
         is_other = structure_of(spec) != structure_of(old)
@@ -161,8 +166,8 @@ class Preparation:
     def _prepare_tasks(self) -> None:
         """Suspend the tasks of a state that was restored from a backup, and add the periodic tasks.
 
-        A command could add the periodic tasks too. But two clusters that have formed separately can merge
-        only if one of them has no commands.
+        A command could add the periodic tasks too, but then every cluster would have a command in its log.
+        Two clusters that have formed separately can merge only if one of them has none.
         """
         rows, periods = self._rows, self._definition.periods(self._spec)
         store, now_ms = TaskStore(rows), self._hooks.context.time_ms
@@ -232,7 +237,10 @@ class Preparation:
     # -- rows and indexes ---------------------------------------------------------------------------
 
     def _fit_rows(self, transition: Transition) -> list[Sweep]:
-        """Make the rows fit the new schema, and return the background sweeps that delete retired values."""
+        """Make the stored state fit the new schema, and return the background jobs that must follow.
+
+        Each job deletes the values of `Retired` fields from one large attribute.
+        """
         definition, old, spec, rows = self._definition, self._old, self._spec, self._rows
         check = self._draft.row_check or row_check_before(definition, old, rows, spec)
         drops = definition.drops(spec.version)
@@ -244,10 +252,11 @@ class Preparation:
         self._add(planning.end_index_sweeps(self._rows, indexes))
 
     def _build_indexes(self, outdated: set[str]) -> None:
-        """Build the small indexes now, and start background sweeps for the large ones.
+        """Build the indexes of small attributes now, and start background jobs for those of large ones.
 
-        If a row makes the rebuild of an `outdated` index fail, leave that index to a sweep too. The
-        sweep names the row in the status, and waits for a command to repair it.
+        `outdated` names the indexes that were built under another definition. If a stored value makes their
+        rebuild fail, leave them to background jobs too. Such a job names the offending row in the status, and
+        waits for a command to repair it.
         """
         try:
             self._start_builds(())
@@ -269,7 +278,10 @@ class Preparation:
 def row_check_before(
     definition: Definition, old: InForce, rows: Rows, spec: MachineSpec
 ) -> RowCheck | None:
-    """Return the background check that large attributes must pass before `spec` comes into force, or None."""
+    """Return a background check of large attributes against the schema in `spec`, or None if none is needed.
+
+    The check must pass before the group switches to that schema.
+    """
     if not needs_row_check(definition, rows, old.spec, spec):
         return None
     return RowCheck(definition, _defaults_before(definition, old, rows, spec), old.spec, spec)
@@ -278,10 +290,10 @@ def row_check_before(
 def _defaults_before(
     definition: Definition, old: InForce, rows: Rows, spec: MachineSpec
 ) -> Defaults:
-    """Return the defaults with which rows are read and written while a new machine spec is prepared.
+    """Return the defaults with which the state is read and written while it is migrated to `spec`.
 
-    A value that the preparation omits from the rows is later read with the new spec's default. So added
-    attributes use the new spec's defaults already.
+    A value that equals its default is not stored, and is later read with the default that `spec` records. So
+    the attributes that `spec` adds use its defaults already.
     """
     if spec == old.spec:
         return old.defaults
@@ -292,5 +304,5 @@ def _defaults_before(
 
 
 def has_pending_arguments(spec: MachineSpec) -> bool:
-    """Return True if a machine spec records a default for an argument that is not yet in force."""
+    """Return True if `spec` records the default of a new argument that its schema does not have yet."""
     return not call_defaults_of(spec).keys() <= recorded_calls(spec).parts.keys()

@@ -1,4 +1,4 @@
-"""Encode defaults for the log (`EncodedDefaults`), and decode them into Python values (`Defaults`).
+"""Encode the defaults of attributes and fields for the log (`EncodedDefaults`), and decode them (`Defaults`).
 
 A default is *pending* while its attribute or field is not yet part of the schema in force. It may come from a
 release that was rolled back. If this code declares the same name with another type or container, the recorded
@@ -52,7 +52,7 @@ def encode_attribute(workspace: Workspace, name: str) -> bytes:
 
 
 def decode_attribute(encoded: bytes) -> Rows:
-    """Decode an attribute's recorded default into the rows that would store it."""
+    """Decode an attribute's default from the log into a `Rows` object that stores only that attribute."""
     rows = Rows()
     rows.apply(decode_effects(encoded).changes)
     return rows
@@ -100,7 +100,7 @@ class _DefaultsReader:
         return self._defaults.of_field(cls, field)
 
     def _is_gone(self, retired: int) -> bool:
-        """Return True if what was retired in version `retired` is gone, so no migration will read it."""
+        """Return True if data marked `Retired(retired)` is already deleted, so no migration will read it."""
         return retired == UNVERSIONED or retired <= self._schema.version
 
     def _read_field(self, key: tuple[Any, str]) -> None:
@@ -160,7 +160,7 @@ class _DefaultsReader:
         return found[0] if found else None
 
     def _has_other_options(self, name: str, default: Any) -> bool:
-        """Return True if a recorded default is another kind of dict or deque than this code declares.
+        """Return True if an attribute's default in the log is another kind of dict or deque than declared.
 
         Nothing would ever convert such a container, so the default must not be kept.
         """

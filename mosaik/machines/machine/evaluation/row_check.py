@@ -1,4 +1,4 @@
-"""`RowCheck`: verifies in the background that large attributes fit the next schema.
+"""`RowCheck`: verifies in the background that the elements (*rows*) of large attributes fit a new schema.
 
 Theory of operation
 -------------------
@@ -40,7 +40,10 @@ from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec) -> bool:
-    """Return True if `new` puts this code's changed schema in force, and some attribute is large."""
+    """Return True if the stored state needs a background check before the schema in `new` replaces `old`.
+
+    That is so if the schema changes to this code's, and some attribute is too large to check at once.
+    """
     return (
         old != new
         and any(needs_slices(rows, name) for name in definition.state.attributes)
@@ -50,7 +53,7 @@ def needs_row_check(definition: Definition, rows: Rows, old: MachineSpec, new: M
 
 
 class RowCheck:
-    """Checks in the background that the rows of large attributes fit the machine spec `new`.
+    """Checks in the background that the stored elements of large attributes fit the schema in `new`.
 
     `old` is the spec in force, and `defaults` are the default values under it.
 
@@ -96,7 +99,11 @@ class RowCheck:
             self._error = error
 
     def _narrowed_indexes(self, rows: Rows) -> Iterator[DeclaredIndex]:
-        """Yield the large indexes that become unique or are redefined as unique, unless `migrate` runs."""
+        """Yield the unique indexes over large attributes whose definition the new schema changes.
+
+        They must be searched for duplicates. Nothing is yielded if the version changes, because `migrate`
+        then runs first.
+        """
         old, new = self.specs
         for name, before in (
             self._old.stored.attributes.items() if new.version == old.version else ()
@@ -108,7 +115,7 @@ class RowCheck:
                 yield index
 
     def _find_duplicate(self, rows: Rows, index: DeclaredIndex) -> Iterator[None]:
-        """Scan the rows of a new unique index, one per step, and raise at a duplicate.
+        """Scan the source of a new unique index, one row per step, and raise `DuplicateKey` at a duplicate.
 
         The upgrade then fails, and the old index stays in place.
         """
@@ -184,7 +191,11 @@ class RowCheck:
         return StaleHeaders(self._old, layouts, self._drops, unrecorded, is_exact=is_exact)
 
     def _large(self, rows: Rows) -> Iterator[str]:
-        """Yield the large attributes, except those whose container `Transition` must convert or refuse."""
+        """Yield the names of the large attributes that are checked in the background.
+
+        Indexes are left out. So is an attribute whose container itself does not fit the new schema, because
+        `Transition` must convert or refuse it.
+        """
         header_of = self._access(rows).header
         for name, attribute in self._new.stored.attributes.items():
             if attribute.index is None and needs_slices(rows, name):
@@ -200,7 +211,10 @@ class RowCheck:
     def _can_stay(
         self, access: Access, stale: StaleHeaders, name: str, sort_key: Any, key: Cell, cell: Cell
     ) -> bool:
-        """Return False if a row must be rewritten before the new schema. Raise if it does not fit."""
+        """Return True if a row can stay as it is stored, or False if it must be rewritten for the new schema.
+
+        Raise `RowDoesNotFit` if the new schema does not allow its value.
+        """
         where, head = self._workspace.attributes[name].where, access.rows.heads[name]
         if is_urgent := bool(stale.all) and stale.is_urgent(key, cell):
             try:

@@ -1,4 +1,4 @@
-"""Name a row in a message. That quotes its key, and never its value."""
+"""Name a stored element (*row*) of an attribute in error messages, by its key and never by its value."""
 
 from typing import Any
 
@@ -10,7 +10,11 @@ from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
 
 def describe_row(access: Access, name: str, where: str, sort_key: Any) -> str:
-    """Return a text such as "Shop.orders['a']". The sort key None stands for the whole attribute."""
+    """Return a text such as "Shop.orders['a']" for the element that is stored at `sort_key`.
+
+    `name` is the attribute's stored name, and `where` its name in messages. If `sort_key` is None, return
+    `where`.
+    """
     if sort_key is None:
         return where
     collection = access.rows.collections[name]
@@ -25,7 +29,7 @@ def describe_row(access: Access, name: str, where: str, sort_key: Any) -> str:
 
 
 def misfit_error(row: str, fault: str) -> RowDoesNotFit:
-    """Return the error for a row that keeps the next schema from coming into force."""
+    """Return the error for a stored value that blocks an upgrade, because the new schema forbids it."""
     return RowDoesNotFit(
         f"{row} {fault}, which this code does not allow. Change that with a command that "
         "reads no such value, and run `mosaik upgrade`. Or deploy code that allows it, or a "

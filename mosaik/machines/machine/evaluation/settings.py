@@ -1,4 +1,4 @@
-"""Keeping commands and hooks from writing to the `__dict__` of a `Machine`.
+"""Keep commands and migrations from writing to the `__dict__` of a `Machine`, which is not replicated.
 
 The dict holds the machine's settings, which no log or snapshot covers. `Machine.__setattr__` refuses
 an assignment to it in a command, but `vars(self)` and `object.__setattr__` pass that method by.
@@ -13,7 +13,7 @@ _MISSING: Final = object()
 
 
 class SettingsGuard:
-    """Detects and undoes writes to a machine's `__dict__` during one command or hook.
+    """Detects and undoes writes to a machine's `__dict__` during one command or migration.
 
     It ignores the `local` names, which any thread may assign at any time.
     """
@@ -34,7 +34,10 @@ class SettingsGuard:
         self._expected = self._entries.copy()
 
     def expect(self, name: str, value: Any) -> None:
-        """Allow an assignment that `Machine` has checked, perhaps during a run on another thread."""
+        """Note an assignment that `Machine.__setattr__` has allowed, so that `undo` does not revert it.
+
+        The assignment may happen while a command runs on another thread.
+        """
         self._expected[name] = value
 
     def undo(self) -> list[str]:

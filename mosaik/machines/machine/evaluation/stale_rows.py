@@ -1,4 +1,8 @@
-"""Find the rows that must be rewritten for the next schema, judging by the headers that they use."""
+"""Find the stored values (*rows*) that must be rewritten for a new schema, without decoding them.
+
+Each encoded object refers to a *header*, which names its class and its fields. The headers tell which rows
+are concerned.
+"""
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -13,7 +17,10 @@ from mosaik.state_machine.values.shapes import EXTRA, UnsupportedValue
 
 
 def layouts_in(rows: Rows, classes: Classes) -> Iterator[tuple[bytes, Layout]]:
-    """Yield the id and the layout of each header that these classes can read."""
+    """Yield the id of each stored class description (*header*), and the `Layout` for decoding its objects.
+
+    Headers that `classes` cannot read are skipped.
+    """
     collections = rows.collections
     for names, _, headers in collections[HEADERS].scan() if HEADERS in collections else ():
         for name, header in zip(names, headers, strict=True):
@@ -23,12 +30,12 @@ def layouts_in(rows: Rows, classes: Classes) -> Iterator[tuple[bytes, Layout]]:
 
 
 def names_any(cell: Cell, texts: Iterable[bytes]) -> bool:
-    """Return True if an encoded cell contains one of these byte strings: header ids or field names."""
+    """Return True if an encoded value contains one of `texts`, such as a field name or a class's id."""
     return type(cell) is bytes and any(map(cell.__contains__, texts))
 
 
 def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
-    """Return the fields that are in force under the next schema, and have no recorded default there."""
+    """Return the (class, field name) pairs that the new schema has, but for which it records no default."""
     return {
         each.key
         for each in new.fields()
@@ -37,7 +44,7 @@ def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
 
 
 class StaleHeaders:
-    """Finds the class headers of *stale* rows, which must be rewritten for the next schema.
+    """Finds the stored class descriptions (*headers*) whose objects must be rewritten for a new schema.
 
     A row is stale if it stores a retired field, or omits a field for which the next schema records
     no default.
@@ -87,13 +94,16 @@ class StaleHeaders:
 
     @property
     def may_be_urgent(self) -> bool:
-        """True if some row's value may need a rewrite before the next schema; see `is_urgent`.
+        """True if some stored value may have to be rewritten before the schema changes; see `is_urgent`.
 
-        A key always may.
+        This ignores keys. An outdated key must always be rewritten first.
         """
         return bool(self._urgent or self._with_extra)
 
     def is_urgent(self, key: Cell, cell: Cell) -> bool:
-        """Return True if the next schema would misread a row, so that its rewrite cannot wait for a sweep."""
+        """Return True if the new schema would misread a stored key or value, which must be rewritten first.
+
+        Any other outdated value can be rewritten in the background after the schema has changed.
+        """
         has_extra = names_any(cell, self._with_extra) and names_any(cell, self._extra_names)
         return has_extra or names_any(cell, self._urgent) or names_any(key, self.all)

@@ -44,7 +44,7 @@ class TaskEntry:
 
     @property
     def changes(self) -> list[Change]:
-        """The changes to the task's rows, without those that the following command makes."""
+        """The changes to the stored tasks, without the changes of the command that runs after the task."""
         return self._store.changes + self._removal.changes
 
     @property

@@ -1,4 +1,4 @@
-"""`Transition`: makes the rows fit the next schema, or finds the row that does not.
+"""`Transition`: rewrites the stored state (the *rows*) for a new schema, or finds a value that does not fit.
 
 Theory of operation
 -------------------
@@ -140,7 +140,10 @@ class Transition:
                         yield converted
 
     def _sort(self, name: str) -> None:
-        """Rewrite a dict attribute as a `Table`, unless a key has no sort key or shares one with another."""
+        """Rewrite a dict attribute as a `Table`, which is sorted by key.
+
+        Do nothing if a key cannot be sorted, or if two keys would become the same key of the table.
+        """
         if self._rows.heads[name][0] == SORTED:
             return
         with closing(Transaction(self._workspace, self._access())) as transaction:
@@ -160,7 +163,10 @@ class Transition:
         self._add(changes + end_index_sweeps(self._rows, others))
 
     def _join(self, name: str, readable: Difference) -> None:
-        """Store a dict or set as one row if it may now have keys that have no sort key."""
+        """Rewrite a dict or set as one stored value, if its new key type has no sort order in storage.
+
+        Storing it element by element needs that order.
+        """
         attribute = self._state.attributes[name]
         if not attribute.has_unsortable_keys:
             return
@@ -171,7 +177,7 @@ class Transition:
             self._add(changes)
 
     def retire(self, workspace: Workspace, version: int) -> None:
-        """Delete the attributes and fields that a version retires, before migrating to the next version."""
+        """Delete the attributes and fields that are marked `Retired(version)`, before the next migration."""
         self._workspace = workspace
         self._drop_attributes(version)
         self._rewrite(self._state.attributes.keys(), self._stale_headers(version, set()), None)
@@ -275,7 +281,7 @@ class Transition:
 
 
 def edited_containers(schema: RowSchema) -> set[str]:
-    """Return the attributes whose kind of dict, factory or `maxlen` this code has changed."""
+    """Return the attributes whose kind of dict, factory or `maxlen` differs between this code and the log."""
     stored = schema.stored.attributes
     return {
         name
@@ -285,13 +291,13 @@ def edited_containers(schema: RowSchema) -> set[str]:
 
 
 def replaced_defaults(schema: RowSchema, defaults: Defaults) -> set[str]:
-    """Return the attributes whose recorded default is invalid under this code's schema."""
+    """Return the attributes whose default in the log cannot be kept, because this code changes their type."""
     edited = edited_containers(schema) | converted_attributes(schema.stored, schema.code)
     return {name for name in schema.defaults.attributes if name in edited or name in defaults.unfit}
 
 
 def describe_undeclared(name: str, prefix: str = "") -> str:
-    """Return the message for an attribute that has rows, and that this code lacks."""
+    """Return the error message for an attribute that has stored data, but that this code does not declare."""
     return (
         f"the attribute {prefix}{name} has data, but is not declared. To delete that, keep it for a "
         f"release as `{name}: Annotated[TYPE, Retired()] = DEFAULT`. If this is older code, deploy the newer"

@@ -1,4 +1,4 @@
-"""`IndexOf`, and the checks of an index when its machine is defined."""
+"""`IndexOf`, which declares a secondary index, and the checks of that declaration."""
 
 from collections.abc import Callable, Mapping
 from operator import attrgetter, methodcaller
@@ -161,15 +161,19 @@ def _declare(
 
 
 def text_of(definition: Index) -> str:
-    """Return the text that identifies how an index was built. A different text forces a rebuild."""
+    """Return an index's definition as text. The text is stored, and a change to it forces a rebuild."""
     return f"{definition} by declared types"
 
 
 def entry_types(definition: Index, source: Any) -> tuple[KeyType | None, ...]:
-    """Return a `KeyType`, or None, for each indexed field and for the source's key.
+    """Return the converters (`KeyType`) that give the items of an index's keys their declared types.
 
-    A plain value is converted to an enum member only if the model has ``use_enum_values``. So an index entry
-    keeps its sort key if a release widens an enum field to a union with the class of the enum's values.
+    There is one, or None, for each indexed field, and a last one for the key of the indexed attribute
+    `source`.
+
+    In a field, a plain value is converted to an enum member only if the Pydantic model has
+    ``use_enum_values``. So an index entry keeps its position if a release widens an enum field to a union
+    with the class of the enum's values.
     """
     key, value = (*get_args(bare_type(unaliased(source))), Any, Any)[:2]
     records = [it for it in map(bare_type, union_members(value)) if is_record(class_in(it))]

@@ -1,4 +1,4 @@
-"""`IndexKeeper`: updates the indexes of a `Machine` within a transaction, and builds small ones.
+"""`IndexKeeper`: updates the secondary indexes of a `Machine` during a command, and builds small ones.
 
 A separate row, the *built flag*, says that an index is complete. The index's own rows cannot show that,
 because an empty index has none.
@@ -121,9 +121,9 @@ class IndexKeeper:
                 self._update_unfinished(index)
 
     def resume(self) -> bool:
-        """Prepare for the next command of a `Pack`.
+        """Prepare for the next command of a bulk import, whose commands share one transaction.
 
-        Return False instead if an index may be under construction.
+        Return True, or False if an index may be under construction and the transaction cannot be shared.
         """
         if self._flags or SWEEPS in self._access.rows.heads:
             return False
@@ -157,7 +157,7 @@ class IndexKeeper:
         return index.name in self._scope.must_build
 
     def finish(self) -> list[Change]:
-        """Update all indexes a last time, and return the changes to their built flags and sweeps."""
+        """Update all indexes a last time, and return the changes to the stored progress of index builds."""
         self.update(is_final=True)
         return self._flags.copy()
 

@@ -1,4 +1,4 @@
-"""Maintain the indexes that the schema in force has, even if the leader's code lacks or redefines them.
+"""Maintain the indexes that the log's schema has, even if the leader's code lacks or redefines them.
 
 So a release can remove or change an index while other members still read it.
 """
@@ -14,7 +14,7 @@ from mosaik.machines.schema.model import Attribute
 
 
 def undeclared_indexes(state: DeclaredState, schema: RowSchema) -> dict[str, DeclaredIndex]:
-    """Return the indexes in force that this code lacks, or defines in another way."""
+    """Return the indexes in the log's schema that this code lacks, or defines in another way."""
     return {
         name: DeclaredIndex(
             name=name,

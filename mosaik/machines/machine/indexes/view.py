@@ -43,7 +43,10 @@ class IndexView(TableView):
         return super().range(**conditions)
 
     def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
-        """Return only keys that mix naive and aware times, since index keys have their declared type."""
+        """Return the keys that cannot be compared with a range's bound, but only if the bound is a time.
+
+        The keys of an index always have their declared type. So only naive and aware datetimes can be mixed.
+        """
         return super()._incomparable(before, kind) if kind in TIMES else []
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:

@@ -45,7 +45,11 @@ from mosaik.primitives.idempotency_key import IdempotencyKey
 
 
 class _Node:
-    """The child's pipes to its node. They arrive as standard input and output, and are kept private."""
+    """The child process's connection to its parent, the node.
+
+    The pipes arrive as standard input and output. They are moved to other file descriptors, so that a task's
+    own reads and prints cannot disturb them.
+    """
 
     def __init__(self) -> None:
         self._input: Final = os.fdopen(os.dup(0), "rb", closefd=False)
@@ -74,7 +78,7 @@ class _Node:
             self._module_count = count
 
     def refuse_import(self, path: str) -> NoReturn:
-        """Tell the node that a file differs from its code, and block until the node kills this process.
+        """Tell the node that a source file has changed since the node loaded it, and wait to be killed.
 
         An exception would not do, because the application could catch it.
         """

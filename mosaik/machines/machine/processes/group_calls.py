@@ -24,7 +24,7 @@ from mosaik.state_machine.protocol.state_machine import StateMachine
 
 
 class GroupCalls:
-    """Encodes and decodes the calls of one machine, and their outcomes."""
+    """Encodes and decodes the commands, queries and replies between a task's process and its node."""
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._commands: Final = CommandCodec(machine)
@@ -73,7 +73,7 @@ class GroupCalls:
     # -- in the node --------------------------------------------------------------------------------
 
     def check_command(self, payload: bytes) -> Any:
-        """Decode a command as a member does for a client, or raise `CodecError`."""
+        """Decode and validate a command from the child, like one from a client, or raise `CodecError`."""
         return self._commands.check_command(payload)
 
     async def answer(
@@ -81,8 +81,8 @@ class GroupCalls:
     ) -> GroupReply:
         """Run a query or command that a task's child process has sent, and return the reply for the child.
 
-        ``new_spec`` returns the machine spec in force if the child has not received it yet, and
-        else None.
+        ``new_spec`` returns the group's current schema, which the child needs to decode results. It returns
+        None if the child has that already.
         """
         try:
             outcome, index = await self._call(call, group)

@@ -1,4 +1,4 @@
-"""`ChildProcess`, the node's side of one child."""
+"""`ChildProcess`: the node's handle on a child process that runs tasks with ``process=True``."""
 
 import asyncio
 import os

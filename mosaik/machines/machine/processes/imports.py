@@ -1,4 +1,4 @@
-"""`ImportGuard`, which keeps a child process from running a module of another release.
+"""`ImportGuard`, which keeps a task's child process from importing other code than its node runs.
 
 It wraps the loaders' own methods. A finder would miss the modules of the finders before it, and a file that
 is replaced between the search and the read. Modules that a program generates are no part of any release:
@@ -58,7 +58,7 @@ class ImportGuard:
             self._require(path)
 
     def read(self, path: str) -> bytes:
-        """Return a source file's bytes, after checking that they match the node's release."""
+        """Return a source file's bytes, after checking that the file is the version that the node runs."""
         try:
             source = Path(path).read_bytes()
         except OSError:

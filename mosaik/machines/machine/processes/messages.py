@@ -1,4 +1,4 @@
-"""What a node and a child process say to each other.
+"""The messages between a node and the child processes that run its tasks with ``process=True``.
 
 They trust each other, so `pickle` frames the messages. It never carries a call or its outcome, which are
 bytes of the machine's codecs: pickle would match fields by position, and check neither types nor limits.
@@ -89,7 +89,7 @@ class GroupReply(NamedTuple):
 
 
 class OtherRelease(NamedTuple):
-    """The child reports that a file which it needs differs from the node's release."""
+    """The child's report that the source file at `path` differs from the version that the node runs."""
 
     path: str
 
@@ -101,7 +101,10 @@ class Returned(NamedTuple):
 
 
 class Raised(NamedTuple):
-    """The child's reply on failure. ``is_in_result`` means that the function returned an invalid value."""
+    """The child's reply on failure: the pickled exception, with its class name, text and traceback.
+
+    ``is_in_result`` means that the task's function did not raise, but returned an invalid value.
+    """
 
     encoded: bytes
     name: str

@@ -40,13 +40,16 @@ class ProcessPool:
 
     @staticmethod
     def acquire(definition: Definition) -> "ProcessPool":
-        """Return the running loop's pool. Call `release` after the last run has ended or was cancelled."""
+        """Return the pool for this machine class on the running event loop, and count the caller as a user.
+
+        Call `release` after the caller's last task has ended or was cancelled.
+        """
         pool = _pools.setdefault((asyncio.get_running_loop(), definition), ProcessPool(definition))
         pool._users += 1
         return pool
 
     def release(self) -> list[asyncio.Future[None]]:
-        """End the children if the pool has no other user. Return a future for the end of each."""
+        """Undo one `acquire`. If no user is left, end the idle children, and return a future for each."""
         self._users -= 1
         return [] if self._users else [self._retire(child) for child in [*self._idle]]
 

@@ -86,7 +86,7 @@ class AppliedTasks:
         )
 
     def state_of(self, task: TaskState) -> str:
-        """Return a task's `TaskReport.state`."""
+        """Return a task's state as an operator sees it, such as "paused"; see `TaskReport.state`."""
         if task.is_running or task.phase is Phase.FAILED:
             return task.phase.name.lower()
         if task.name not in self._declared:

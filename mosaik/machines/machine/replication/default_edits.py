@@ -29,7 +29,10 @@ _WHILE_PENDING: Final = (
 
 
 def default_flaw(definition: Definition, tag: str, name: str) -> str:
-    """Say why a new field's default cannot fill the values stored earlier, or return "" if it can."""
+    """Return why a new field's default cannot fill in for objects that were stored without the field, or "".
+
+    `tag` is the name of the field's class in the schema, and `name` is the field's stored name.
+    """
     cls = next(cls for cls, each in definition.tags.items() if each == tag)
     public = rejection_fields(cls) if issubclass(cls, Rejected) else fields_of(cls)
     field = next(it for it in (*public, *private_fields_of(cls)) if it.stored_name == name)
@@ -48,7 +51,10 @@ def default_flaw(definition: Definition, tag: str, name: str) -> str:
 
 
 def edited_defaults(state: DeclaredState, schema: RowSchema) -> Iterator[SchemaChange]:
-    """Yield a change for each default that this code has edited. The recorded default stays in force."""
+    """Yield a `SchemaChange` for each default that differs between this code and the log.
+
+    Such an edit is allowed. The existing state keeps the default that the log records.
+    """
     defaults, classes = read_defaults(state, schema), state.classes_for(None)
     for name in sorted(defaults.attributes.keys() - replaced_defaults(schema, defaults)):
         attribute = state.attributes[name]

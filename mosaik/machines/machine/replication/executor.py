@@ -1,4 +1,4 @@
-"""Applying the logged effects of a `Machine`. It runs no code of the application and decodes no class."""
+"""Apply the changes that the log holds for a `Machine`'s commands, without running the application's code."""
 
 import time
 from typing import Any, Final, NoReturn
@@ -27,9 +27,10 @@ _RESULT_BYTES: Final = 128 * 1024
 
 
 class EffectsExecutor(ReplicaExecutor):
-    """Applies the logged effects of a `Machine`'s commands to a member's state.
+    """Applies the logged changes and events (the *effects*) of a `Machine`'s commands to a member's state.
 
-    It also checks that this member's session table admits exactly the commands that the leader ran.
+    The session table detects repeated commands. This class also checks that this member's table lets exactly
+    those commands through that the leader ran.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The ``MIGRATION`` entries: their payload, and how a replica collects them.
+"""The ``MIGRATION`` log entries, which hold a migration's changes in parts, and how a member collects them.
 
 A payload is one byte that tells whether it starts a migration, and then a part from `Runner.prepare`. A
 ``VERSION`` entry makes the parts visible. The parts are discarded if an entry shows that their leader gave
@@ -19,7 +19,7 @@ def encode_part(part: bytes, *, is_first: bool) -> bytes:
 
 
 class StagedParts:
-    """Collects the ``MIGRATION`` entries that this replica has applied, until their ``VERSION`` entry comes.
+    """Collects the parts of a migration from the log, until the ``VERSION`` entry that completes it.
 
     Until then, no query, watch or snapshot may see their changes.
     """
@@ -32,7 +32,7 @@ class StagedParts:
         self.is_empty.set()
 
     def apply(self, entry: Entry[Any]) -> None:
-        """Stage a ``MIGRATION`` entry, or commit the staged parts at a ``VERSION`` entry."""
+        """Collect a ``MIGRATION`` entry, or make the collected changes visible at a ``VERSION`` entry."""
         if entry.term != self._term:
             self.discard()
         if entry.kind is EntryKind.MIGRATION:

@@ -1,4 +1,4 @@
-"""`RunnerPaging`, through which a group's replica moves the rows of a `Machine` to a file."""
+"""`RunnerPaging`, through which a member keeps a `Machine`'s state in a file instead of in memory."""
 
 from collections.abc import Iterator
 from itertools import chain
@@ -16,7 +16,10 @@ _DECODED_SHARE: Final = 0.25
 
 
 class RunnerPaging:
-    """Implements `Paging` for a `Machine`. A checkpoint lists the pages of collections, not their rows."""
+    """Implements `Paging`: keeps a `Machine`'s containers in a file of pages, and writes checkpoints.
+
+    A *checkpoint* is like a snapshot, but refers to the pages in the file instead of copying their contents.
+    """
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner

@@ -32,7 +32,11 @@ from mosaik.state_machine.values.stream import unpack
 
 @lru_cache(maxsize=16)
 def held_commands(definition: Definition, spec: MachineSpec) -> Reliance:
-    """Return the commands that must wait, because they rely on a new default that the log cannot record."""
+    """Return the commands that must not be sent yet, because the log cannot record a default that they need.
+
+    A command leaves out a newly added field that has its default value, so the log must record that default
+    first. `describe_unrecordable` gives the reasons why it may be unable to.
+    """
     if not spec.is_of_machine or spec.version > definition.version:
         return Reliance()
     commands = _relying_commands(definition, spec)
@@ -44,11 +48,12 @@ def held_commands(definition: Definition, spec: MachineSpec) -> Reliance:
 def reliance(
     definition: Definition, receiver: MachineSpec, spec: MachineSpec, flags: frozenset[str] | None
 ) -> Reliance:
-    """Return the commands that rely on defaults which the schema in force lacks, and those defaults.
+    """Return the commands with fields that the ``receiver`` lacks, and the defaults that the log must record.
 
-    ``receiver`` describes the code that gets the commands, and ``spec`` is the machine spec in
-    force. ``flags`` are the usage flags that are set. A client does not know them and passes None,
-    so it adopts every default that the spec has.
+    The sender leaves such a new field out, and relies on its default. ``receiver`` describes the code that
+    gets the commands, and ``spec`` has the group's current schema. ``flags`` are the markers in the state
+    that tell which recorded defaults are in use. A client does not know them and passes None, so it adopts
+    every default that ``spec`` has.
     """
     if (held := held_commands(definition, spec)).obstacle:
         return held
@@ -101,24 +106,31 @@ def _relying_commands(definition: Definition, receiver: MachineSpec) -> frozense
 
 
 def _by_flag(defaults: EncodedDefaults) -> Iterator[tuple[tuple[str, ...], bytes]]:
-    """Yield each default of a field or an argument, under its usage flag and its name."""
+    """Yield ((flag, *name), encoded default) for each default of a field or an argument.
+
+    The *flag* is the name of the marker in the state which says that a command has relied on that default.
+    """
     for tag, values in defaults.fields.items():
         yield from (((field_flag(name), tag, name), it) for name, it in values.items())
     yield from (((ARGUMENTS_FLAG, path), it) for path, it in defaults.arguments.items())
 
 
 def flags_of(defaults: EncodedDefaults) -> frozenset[str]:
-    """Return the usage flags to set, so that no later release can replace these defaults."""
+    """Return the names of the markers (*usage flags*) that say that commands rely on these defaults.
+
+    Once the markers are stored in the state, no later release can replace the defaults.
+    """
     return frozenset(key[0] for key, _ in _by_flag(defaults))
 
 
 def find_unrecorded(
     relied: ReliedDefaults, spec: MachineSpec, flags: Container[str]
 ) -> bool | None:
-    """Return True if the log still lacks one of the `relied` defaults or its usage flag, and False otherwise.
+    """Return True if the log has yet to record a default that a sender relies on, and False if it has all.
 
-    Return None if those defaults can never be recorded, because another value is in use or the
-    schema has changed.
+    A default counts as recorded if `spec` has it, and `flags` has the marker which says that it is in use.
+    Return None if the defaults can never be recorded, because another value is in use or the schema has
+    changed.
     """
     kept = {key: it for key, it in _by_flag(contents_of(spec).defaults) if key[0] in flags}
     wanted = dict(_by_flag(relied.defaults))
@@ -143,7 +155,7 @@ def is_recordable(relied: EncodedDefaults, spec: MachineSpec) -> bool:
 
 
 def with_relied(spec: MachineSpec, relied: EncodedDefaults) -> MachineSpec:
-    """Return a spec that has these defaults, in place of any others for the same fields and arguments."""
+    """Return a copy of `spec` with a sender's defaults, in place of any for the same fields or arguments."""
     old = contents_of(spec).defaults
     fields = {tag: old.fields.get(tag, {}) | values for tag, values in relied.fields.items()}
     arguments = old.arguments | relied.arguments

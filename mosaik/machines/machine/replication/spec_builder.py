@@ -1,4 +1,4 @@
-"""Build the `MachineSpec` that the leader logs for a `Machine`: its schema, defaults and history.
+"""Build a `Machine`'s *spec* (`MachineSpec`): the record in the log of its schema, defaults and history.
 
 Theory of operation
 -------------------
@@ -54,7 +54,7 @@ MAX_NEW_BYTES: Final = 12 << 10
 
 
 def first(definition: Definition, structure: MachineSpec) -> MachineSpec:
-    """Return the first machine spec of a new group: `structure` with this code's defaults."""
+    """Return a new group's first spec: `structure`, which has only the schema, plus this code's defaults."""
     schema = definition.row_schema(structure)
     names = schema.stored.attributes
     return _fitted(with_defaults(structure, _encoded(definition, schema, OF_CODE, names, ())), ())
@@ -63,7 +63,11 @@ def first(definition: Definition, structure: MachineSpec) -> MachineSpec:
 def successor(
     definition: Definition, structure: MachineSpec, previous: MachineSpec, flags: Container[str]
 ) -> MachineSpec:
-    """Return the next machine spec: this code's `structure`, with the defaults from `previous`."""
+    """Return the spec that follows `previous` in the log: this code's schema, with the earlier defaults kept.
+
+    `structure` is a spec with only the schema. `flags` are the markers in the state that tell on which
+    defaults of new attributes, fields and arguments a command has relied.
+    """
     old, new = _without_unused(definition, previous, flags), definition.row_schema(structure)
     before = contents_of(previous)
     defaults = read_defaults(definition.state, old)
@@ -122,9 +126,10 @@ def amended(definition: Definition, spec: MachineSpec, flags: Container[str]) ->
 
 
 def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
-    """Drop the largest new attribute defaults from a machine spec until it fits its size limit.
+    """Return `spec` within its size limit, by dropping the largest defaults of new attributes.
 
-    The rows then store those defaults instead. The defaults in `recorded` are never dropped.
+    The state then stores those values explicitly. The defaults of the attributes in `recorded` are never
+    dropped.
     """
     defaults = contents_of(spec).defaults
     kept = dict(defaults.attributes)
@@ -136,7 +141,11 @@ def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
 
 
 def _without_unused(definition: Definition, spec: MachineSpec, flags: Container[str]) -> RowSchema:
-    """Return a machine spec's `RowSchema` without the pending defaults whose usage flag is not set."""
+    """Return the `RowSchema` for `spec`, without the defaults of new items on which no command has relied.
+
+    An attribute, field or argument is new while the schema in `spec` lacks it. `flags` are the markers in the
+    state that tell which of their defaults are in use.
+    """
     schema, calls = definition.row_schema(spec), recorded_calls(spec).parts
     defaults, parts = schema.defaults, _parts_of(schema.in_force)
     parts |= {("", name) for name in defaults.attributes if attribute_flag(name) in flags}
@@ -148,7 +157,10 @@ def _without_unused(definition: Definition, spec: MachineSpec, flags: Container[
 
 
 def _of_other_releases(old: RowSchema, new: RowSchema) -> EncodedDefaults:
-    """Return the recorded defaults that belong to neither schema, but to a later version or other release."""
+    """Return the log's defaults for attributes and fields that neither the `old` nor the `new` schema has.
+
+    They belong to a later version, or to another release of the application.
+    """
     defaults = old.defaults
     parts = {("", name) for name in defaults.attributes}
     fields = {(tag, name) for tag, each in defaults.fields.items() for name in each}
@@ -161,7 +173,7 @@ def _of_other_releases(old: RowSchema, new: RowSchema) -> EncodedDefaults:
 
 
 def _parts_of(schema: Schema) -> set[tuple[str, str]]:
-    """Return (class tag, name) for each field, and ("", name) for each attribute, of a schema."""
+    """Return (class name, field name) for each field of a schema, and ("", name) for each attribute."""
     fields = {
         (tag, it) for tag, cls in schema.classes.items() for it in (*cls.fields, *cls.private)
     }
@@ -184,7 +196,7 @@ def _encoded(
     names: Iterable[str],
     fields: Iterable[StoredField],
 ) -> EncodedDefaults:
-    """Return a schema's encoded defaults, extended by those of the given attributes and fields."""
+    """Return the encoded defaults in `schema`, plus those of the attributes `names` and of `fields`."""
     workspace = Workspace(definition.state, schema, defaults, definition.drops(schema.version))
     attributes = {name: rows for name in names if (rows := encode_attribute(workspace, name))}
     values: dict[tuple[str, str], bytes] = {}
@@ -205,7 +217,10 @@ def _encoded(
 def with_fields(
     defaults: EncodedDefaults, values: Mapping[tuple[str, str], bytes], earlier: EncodedDefaults
 ) -> EncodedDefaults:
-    """Add encoded field defaults, up to the size limit. Those recorded `earlier` are always kept."""
+    """Return `defaults` plus the encoded field defaults in `values`, as far as the size limit allows.
+
+    A default that is also in `earlier`, and so is in the log already, is always added.
+    """
     recorded = {(tag, name) for tag, each in earlier.fields.items() for name in each}
     by_tag = {tag: dict(each) for tag, each in defaults.fields.items()}
     for (tag, name), value in _within_limit(values, recorded).items():
@@ -214,7 +229,10 @@ def with_fields(
 
 
 def _within_limit(values: Mapping[K, bytes], recorded: Collection[K]) -> dict[K, bytes]:
-    """Return the defaults that are `recorded` already, and as many of the smallest new ones as fit."""
+    """Return the encoded defaults whose keys are in `recorded`, and as many others as fit `MAX_NEW_BYTES`.
+
+    The smallest of the others are chosen first.
+    """
     chosen: dict[K, bytes] = {}
     room = MAX_NEW_BYTES
     for key in sorted(values, key=lambda key: (len(values[key]), key)):

@@ -1,4 +1,4 @@
-"""For a purge, erase or report the deleted data that unfinished sweeps, timers and tasks still contain.
+"""For `Group.purge`, which erases deleted data, find its copies in background jobs, timers and tasks.
 
 Internal commands erase the data that is no longer needed: the keys in the progress of sweeps, the traces of
 timers that are gone, and the earlier errors of tasks that will run again. Two kinds of work make the purge
@@ -26,9 +26,10 @@ from mosaik.primitives.call_names import name_in
 
 
 def erasing_commands(rows: Rows) -> list[object]:
-    """For a purge, return the commands that erase deleted keys from sweeps and traces, and old task errors.
+    """Return the internal commands that erase leftover copies of deleted data, as part of `Group.purge`.
 
-    This reads all tasks, so call it on a copy of the rows and outside the event loop.
+    The copies are keys in the progress of background jobs and in trace contexts, and the earlier error texts
+    of tasks. This reads all tasks, so call it on a copy of the state and outside the event loop.
     """
     commands: list[object] = [DropStaleKeys(sweep=key) for key, _ in sweeps_in(rows)]
     traces = rows.collections[TIMER_TRACES].scan() if TIMER_TRACES in rows.collections else ()
@@ -40,7 +41,10 @@ def erasing_commands(rows: Rows) -> list[object]:
 
 
 def describe_failures(rows: Rows) -> Iterator[str]:
-    """Yield advice for each kind of failed or cancelled task or timer that blocks a purge."""
+    """Yield advice for each kind of failed or cancelled task or timer that makes `Group.purge` incomplete.
+
+    They keep their arguments, which may contain the deleted data.
+    """
     store = TaskStore(rows)
     blocking = [task for task in store.all() if _blocks_purge(store, task)]
     for name, count in sorted(Counter(task.name for task in blocking if task.has_failed).items()):
@@ -67,10 +71,11 @@ def describe_failures(rows: Rows) -> Iterator[str]:
 
 
 def _blocks_purge(store: TaskStore, task: TaskState) -> bool:
-    """Return True if a task makes a purge fail, because it has failed or its last command is not yet applied.
+    """Return True if a task may keep deleted data indefinitely, and so makes `Group.purge` incomplete.
 
-    A task without arguments, key or queue that failed with `PurgeIncomplete` is exempt. It contains no data,
-    and would otherwise fail all later purges.
+    That is so if the task has failed, or if its final command is not yet applied. A task without arguments,
+    key or queue that failed with `PurgeIncomplete` is exempt. It contains no data, and would otherwise fail
+    all later purges.
     """
     if task.owes_command or not task.has_failed:
         return task.owes_command

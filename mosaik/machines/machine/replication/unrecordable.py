@@ -1,4 +1,4 @@
-"""Find a new default of this code that the log cannot record while the schema in force stays as it is.
+"""Find a default of a new field or argument that the log cannot record before the upgrade is complete.
 
 See `mosaik.replica.apply.versions.defaults` for what happens to a command that relies on one.
 """
@@ -24,7 +24,11 @@ from mosaik.primitives.machine_spec import MachineSpec
 
 
 def describe_unrecordable(definition: Definition, spec: MachineSpec) -> str:
-    """Return why the log cannot record one of this code's new defaults, with the remedy, or "" if it can."""
+    """Return why the log cannot record the default of a field or argument that this code adds, or "".
+
+    Either another release has recorded a default of another type under that name, or the new defaults are too
+    large. The text includes the remedy.
+    """
     if name := next(_of_another_type(definition, spec), ""):
         return (
             f"it relies on new defaults, and another release has recorded a default of another type "
@@ -40,7 +44,7 @@ def describe_unrecordable(definition: Definition, spec: MachineSpec) -> str:
 
 
 def _of_another_type(definition: Definition, spec: MachineSpec) -> Iterator[str]:
-    """Yield the new fields and arguments whose types do not allow their recorded defaults."""
+    """Yield the new fields and arguments for which another release recorded a default of another type."""
     gaps = Gaps(definition, spec)
     schema = gaps.schema
     contradicted = read_defaults(definition.state, schema).contradicted
@@ -62,7 +66,7 @@ def _of_another_type(definition: Definition, spec: MachineSpec) -> Iterator[str]
 
 
 def _too_large(definition: Definition, spec: MachineSpec) -> Iterator[str]:
-    """Yield the new fields and arguments for whose defaults one spec has no room."""
+    """Yield the names of new fields and arguments whose defaults exceed the size that the log can record."""
     # Without usage flags, every default that is not in force counts as new.
     amended = spec_builder.amended(definition, spec, ())
     schema, classes = definition.row_schema(amended), definition.state.classes_for(None)

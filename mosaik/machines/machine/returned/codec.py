@@ -1,4 +1,4 @@
-"""`ReturnedCodec`: a `ResultCodec` that also keeps rejections readable across changes of the schema."""
+"""`ReturnedCodec`: a `ResultCodec` that also keeps `Rejected` exceptions readable across releases."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -23,7 +23,9 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class ReturnedCodec(ResultCodec):
-    """Decodes any result, event or rejection, but encodes only the classes allowed for one use.
+    """Encodes and decodes results, events and rejections, which are exceptions derived from `Rejected`.
+
+    It decodes any class, but encodes only the classes that `classes` allows.
 
     A rejection that the machine lists is encoded like a dataclass: with the stored names of its
     attributes, and with the `fields` of its class. A reader that cannot fill in a missing attribute
@@ -46,7 +48,7 @@ class ReturnedCodec(ResultCodec):
         self._as_plain: Final = as_plain
 
     def _declare_rejection(self, cls: type[ErrorResult]) -> None:
-        """Declare nothing, because the schema already contains the classes of all rejections."""
+        """Do nothing. A `Rejected` subclass needs no registration, because the schema already has it."""
 
     def _encode_rejection(self, rejection: ErrorResult) -> bytes:
         cls = type(rejection)
@@ -83,7 +85,11 @@ class ReturnedCodec(ResultCodec):
         )
 
     def _checked_fields(self, cls: type[Rejected], given: dict[str, Any]) -> Sequence[RecordField]:
-        """Return a rejection's declared fields. Raise `UnsupportedValue` if it has an undeclared one."""
+        """Return the declared attributes of a `Rejected` subclass.
+
+        Raise `UnsupportedValue` if the instance's attributes, `given`, include one that the machine does not
+        describe.
+        """
         is_listed = cls in self._definition.rejections
         fields = rejection_fields(cls) if is_listed else _own_fields(cls)
         declared, remedies = _declared_names(cls), list[str]()
@@ -122,7 +128,11 @@ class ReturnedCodec(ResultCodec):
         raise AssertionError("`Rejected` has no attributes")
 
     def _classes_for(self, names: list[list[str]]) -> Iterator[type[ErrorResult]]:
-        """Yield the classes of this code in the `ancestry` of a rejection, and then `Rejected`."""
+        """Yield the exception classes to try for a received rejection, the most specific first.
+
+        `names` has the (module, name) of its class and its bases. Those that this code has are yielded, and
+        then `Rejected`.
+        """
         former = self._gaps.schema.history.former_tags
         for module, name in names:
             tag = name.rpartition(".")[2]
@@ -163,12 +173,12 @@ class ReturnedCodec(ResultCodec):
 
 
 def _notes(attributes: dict[str, Any]) -> dict[str, Any]:
-    """Return the attributes that Python adds, such as those of `add_note`."""
+    """Return the dunder attributes that Python adds to an exception, such as `__notes__`."""
     return {name: each for name, each in attributes.items() if name.startswith("__")}
 
 
 def _own_fields(cls: type) -> Sequence[RecordField]:
-    """Return the attributes that a rejection inherits from mosaik's classes, which no application edits."""
+    """Return the attributes that a `Rejected` subclass inherits from mosaik's own exception classes."""
     own = (base for base in cls.__mro__ if base.__module__.startswith("mosaik."))
     return [each for base in own for each in rejection_fields(base)]
 

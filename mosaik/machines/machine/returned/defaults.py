@@ -1,4 +1,4 @@
-"""Choose the defaults that the log records for the fields of results, events and rejections."""
+"""Choose the defaults that the log records for new fields of results, events and `Rejected` exceptions."""
 
 from contextlib import suppress
 
@@ -16,10 +16,10 @@ from mosaik.state_machine.values.copying import copy_value
 def pending_result_defaults(
     definition: Definition, spec: MachineSpec
 ) -> dict[tuple[str, str], bytes]:
-    """Return the encoded defaults that this code fills into results which lack a new field.
+    """Return the encoded defaults of the fields that this code adds to the classes of results.
 
-    The keys are the class's tag in `spec` and the field's stored name. Classes that the rows store
-    are left out, because their defaults are recorded for the rows anyway.
+    They fill in for results from older code. The keys are the class's name in `spec` and the field's stored
+    name. Classes that are stored in the state are left out, because their defaults are recorded anyway.
     """
     gaps = Gaps(definition, spec)
     schema = gaps.schema
@@ -38,11 +38,12 @@ def pending_result_defaults(
 def returned_defaults(
     definition: Definition, previous: MachineSpec, structure: MachineSpec
 ) -> dict[tuple[str, str], bytes]:
-    """Return the defaults that the next machine spec records for the fields of results and events.
+    """Return the encoded defaults that a new schema records for the fields of results and events.
 
-    The keys are the class's tag and the field's stored name. A field gets a recorded default when
-    it is added to a class that was in force already, and then keeps it. Classes that the rows store
-    under both specs are left out, because their defaults are recorded for the rows anyway.
+    `previous` has the current schema, and `structure` the new one. The keys are the class's name in the
+    schema and the field's stored name. A field gets a recorded default when it is added to a class that the
+    log's schema already had, and then keeps it. Classes that are stored in the state under both schemas are
+    left out, because their defaults are recorded anyway.
     """
     old, new = Gaps(definition, previous), Gaps(definition, structure)
     in_force = new.schema.in_force

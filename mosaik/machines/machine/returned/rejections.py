@@ -13,7 +13,7 @@ from mosaik.encoding.records import RecordField, fields_of
 
 
 def rejection_fields(cls: Any) -> tuple[RecordField, ...]:
-    """Return the attributes that a class of rejections declares.
+    """Return the attributes that a subclass of `Rejected` declares.
 
     Those are the annotations in its body and in those of its bases, and the annotated parameters of an
     `__init__` that it assigns under their own names. An annotation with an undefined name raises `NameError`.

@@ -28,7 +28,7 @@ from mosaik.state_machine.values.unknown import Unknown, replace_unknown_literal
 
 
 class Returned:
-    """The codecs for a machine's results, events and rejections under one machine spec.
+    """The codecs for a machine's results, events and `Rejected` exceptions under one schema from the log.
 
     They are built on first use, because replaying a log may pass through many specs.
 
@@ -80,7 +80,7 @@ class Returned:
 
     @cached_property
     def unreadable(self) -> dict[type, str]:
-        """For each command whose result this code cannot read under the schema in force, the reason why."""
+        """Maps each command whose result this code cannot read under the log's schema to the reason."""
         problems = self._problems_of_calls(self._unreadable_classes)
         if problems:  # An import then sends its rows one by one, and each is judged by its class.
             problems[Pack] = min(problems.values())
@@ -93,16 +93,16 @@ class Returned:
 
     @cached_property
     def awaiting_retirement(self) -> dict[type, str]:
-        """For each command whose result has a field retired in this code but not the log, that field's name.
+        """Maps each command that must wait for an upgrade to the `Retired` field in its result.
 
-        Such a command must wait until the retirement is in force, because other members would miss
-        the field.
+        This code no longer writes the field, but the log's schema still has it, so other members would miss
+        it.
         """
         return self._problems_of_calls(self._retiring)
 
     @cached_property
     def _retiring(self) -> dict[str, str]:
-        """For each class tag, a field that this code has retired, but that the schema in force still has."""
+        """By class name, a field that this code marks as `Retired`, but that the log's schema still has."""
         gaps = self._gaps
         return {
             tag: f"{cls.__name__}.{field.name}"
@@ -112,9 +112,10 @@ class Returned:
         }
 
     def _problems_of_calls(self, by_tag: dict[str, str]) -> dict[type, str]:
-        """Map each command whose result contains a class in `by_tag` to that class's problem.
+        """Map each command whose result may contain a problematic class to the text of that problem.
 
-        Queries are skipped, because a member answers them with its own code.
+        `by_tag` has the texts by the classes' names in the schema. Queries are skipped, because a member
+        answers them with its own code.
         """
         definition, found = self._definition, dict[type, str]()
         for cls, handler in definition.commands.items() if by_tag else ():
@@ -133,12 +134,19 @@ class Returned:
 
     @cached_property
     def _event_type(self) -> Type:
-        """The declared event types plus `str` and `dict`, which need no listing and are never converted."""
+        """The union of the types in ``events=``, to which a decoded event is converted.
+
+        It includes `str` and `dict`, which need no listing. So they are never converted to an enum or a
+        `Table`.
+        """
         return *self._definition.description.events, "str", Container("dict", ((ANY,), (ANY,)))
 
     @cached_property
     def listed_records(self) -> Any:
-        """The union of the listed events, without texts such as secrets, which any `str` would match."""
+        """The union of `object` and the types in ``events=``, without those that are encoded as plain text.
+
+        Those types, such as Pydantic's secrets, are left out because any `str` would match them.
+        """
         members = (it for each in self._definition.events for it in union_members(each))
         return any_of([object, *(it for it in members if not text_classes_of(class_in(it)))])
 
@@ -165,7 +173,7 @@ class Returned:
         return key, encoded
 
     def require_retirements(self, events: Iterable[tuple[str, bytes]]) -> None:
-        """Raise `AdditionNotInForce` if an event omits a field that this code has retired, but not the log.
+        """Raise `AdditionNotInForce` if an event omits a `Retired` field that the log's schema still has.
 
         Other members' code, or the previous release after a rollback, would need that field.
         """

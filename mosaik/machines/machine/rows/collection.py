@@ -1,4 +1,4 @@
-"""The sorted rows of one container attribute, in a copy-on-write structure.
+"""The stored elements (*rows*) of one container attribute, in a sorted copy-on-write structure.
 
 Theory of operation
 -------------------
@@ -50,12 +50,19 @@ split_key: Final = msgspec.msgpack.Decoder().decode
 
 
 def identity_of(key: Cell) -> Any:
-    """Return the part of a row's key cell that is equal for all equal keys; see `Collection.find`."""
+    """Return the form of a stored dict key that is used for lookups; see `Collection.find`.
+
+    Equal keys, such as 1 and 1.0, have the same such form, their *identity*.
+    """
     return split_key(key)[0] if type(key) is bytes else key
 
 
 class Leaf(Protocol):
-    """A block of consecutive rows. Only the collection whose token equals `owner` may change it in place."""
+    """A block of consecutive rows, which copies of a `Collection` may share.
+
+    Only the collection whose token equals `owner` may change the block in place. Any other must copy it
+    first.
+    """
 
     owner: object
 
@@ -84,10 +91,10 @@ def _cell_ids(leaf: Leaf) -> Iterator[tuple[int, int]]:
 
 
 class Collection:
-    """The encoded rows of one container, ordered by their sort keys.
+    """The encoded elements (*rows*) of one container. Each has a key, a value, and a position (*sort key*).
 
-    While `has_encoded_keys` or `has_encoded_values` is False, that column needs no decoding. `length` is the
-    total length of the keys and values that are bytes or strings.
+    While `has_encoded_keys` or `has_encoded_values` is False, the keys or values need no decoding. `length`
+    is the total length of the keys and values that are bytes or strings.
     """
 
     def __init__(self, *, is_indexed: bool) -> None:
@@ -123,7 +130,10 @@ class Collection:
         self._own_shards = {}
 
     def fork_keys(self) -> "Collection":
-        """Return a copy-on-write copy of the rows' keys, with None for every value and no lookup by key."""
+        """Return a cheap copy of this collection's keys, in which every value is None.
+
+        The copy can be iterated in order, but does not support `find`.
+        """
         fork = Collection(is_indexed=False)
         fork.count = self.count
         fork.length = sum(sum(map(length_hint, leaf.keys)) for leaf in self._leaves)
@@ -136,7 +146,10 @@ class Collection:
         return fork
 
     def find(self, identity: Cell) -> Any:
-        """Return the sort key of the row whose key has this `identity`, or None; see `identity_of`."""
+        """Look up a dict's key, and return the position (sort key) of its row, or None.
+
+        `identity` is the form of the key that `identity_of` returns.
+        """
         return self._shards.get(hash(identity) % _SHARDS, _NO_SHARD).get(identity)
 
     def get(self, sort_key: Any) -> Row | None:
@@ -164,7 +177,10 @@ class Collection:
     def scan(
         self, low: Any = None, high: Any = None, *, reverse: bool = False
     ) -> Iterator[Columns]:
-        """Yield the rows with `low` <= sort key < `high`, as columns. Modify nothing meanwhile."""
+        """Yield the rows with `low` <= sort key < `high`, in blocks of (sort keys, keys, values) lists.
+
+        Do not modify the collection during the iteration.
+        """
         first = 0 if low is None else bisect_right(self._bounds, low)
         last = len(self._bounds) if high is None else bisect_left(self._bounds, high)
         for number in range(last, first - 1, -1) if reverse else range(first, last + 1):
@@ -213,7 +229,10 @@ class Collection:
         )
 
     def estimate_between(self, low: Any, high: Any) -> int:
-        """Count the rows in a range. A paged collection estimates, to avoid reading from the disk."""
+        """Count the rows with `low` <= sort key < `high`.
+
+        `PagedCollection` overrides this with an estimate, to avoid reading from the disk.
+        """
         return self.count_between(low, high)
 
     def put(self, sort_key: Any, key: Cell, value: Cell) -> Row | None:
@@ -301,7 +320,10 @@ class Collection:
                 return
 
     def _pairs_with(self, number: int) -> range:
-        """Return the index of the left leaf of each pair of neighbours that includes this leaf."""
+        """Return the positions of the blocks of rows that may be merged with their right neighbour.
+
+        These are the block `number` and the one before it, as far as those pairs exist.
+        """
         return range(max(number - 1, 0), min(number + 1, len(self._bounds)))
 
     def extend(self, sort_keys: list[Any], keys: list[Cell], values: list[Cell]) -> None:

@@ -1,4 +1,6 @@
-"""Write and read the part of a checkpoint that lists the pages of collections instead of their rows.
+"""Write and read the part of a *checkpoint* that lists where a machine's containers are in its page file.
+
+A checkpoint is like a snapshot, but refers to the pages on disk instead of copying their rows.
 
 The first chunk describes the collections. The pages of each follow in chunks of extents and bounds.
 """
@@ -37,12 +39,14 @@ _decode_pages: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[Any]]).de
 
 
 def paged_collections(rows: Rows) -> dict[str, PagedCollection]:
-    """Return the collections that `list_pages` covers, by name."""
+    """Return the containers of the state whose elements can be kept in the page file, by attribute name."""
     return {name: it for name, it in rows.collections.items() if isinstance(it, PagedCollection)}
 
 
 def list_pages(fork: Rows, pool: PagePool, pins: list[object]) -> Iterator[bytes]:
-    """Yield the checkpoint chunks that list the pages of the rows, after writing any unwritten page.
+    """Yield the chunks of a checkpoint that say where each page of the state is in the page file.
+
+    `fork` is a copy of the state. Its pages that are only in memory are written to the file first.
 
     Every page is added to `pins`, which keeps its space in the page file from being reused.
     """
@@ -61,7 +65,10 @@ def list_pages(fork: Rows, pool: PagePool, pins: list[object]) -> Iterator[bytes
 
 
 def adopt_pages(rows: Rows, pool: PagePool, chunks: Iterator[bytes], pins: list[object]) -> None:
-    """Restore the collections that `list_pages` has listed, and pin their pages. The pool must be new."""
+    """Add to `rows` the containers that `list_pages` has written to a checkpoint. `pool` must be new.
+
+    Every page is added to `pins`, which keeps its space in the page file from being reused.
+    """
     # A copy of a dict's keys shares pages with it, and each extent must be freed only once.
     known: dict[bytes, Page] = {}
     found = [(each, *_read(each, pool, chunks, known)) for each in _decode_listed(next(chunks))]

@@ -1,4 +1,4 @@
-"""`PagedCollection`, a `Collection` whose leaves are the pages of a `PagePool`.
+"""`PagedCollection`: the elements (*rows*) of a container, in pages that can move from memory to a file.
 
 Only the list of pages and their bounds, and the index of a dict, always stay in memory. A leaf is split by
 its bytes as well as by its rows, because each change of a cold row reads and writes a whole page.
@@ -30,7 +30,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class PagedCollection(Collection):
-    """A `Collection` whose leaves can be evicted to a file. Any read may raise `UnreadablePage`.
+    """A `Collection` whose blocks of rows can be evicted to a file. Any read may raise `UnreadablePage`.
 
     Attributes:
         key_length: The total length of the keys, which is included in `length`.
@@ -53,7 +53,11 @@ class PagedCollection(Collection):
         return self._bounds
 
     def adopt(self, pages: list[Page], bounds: list[Any]) -> None:
-        """Take the pages and bounds of a checkpoint. Pages are read only to rebuild a dict's key index."""
+        """Fill this collection with pages that are already in the file, to resume from a checkpoint.
+
+        `bounds` has the lowest sort key of each page but the first. The pages are read only to rebuild a
+        dict's index of keys.
+        """
         self.pages[:] = pages
         self._bounds = bounds
         for sort_keys, keys, _ in self.scan() if self.is_indexed else ():
@@ -114,7 +118,7 @@ class PagedCollection(Collection):
         return at_ends + inner * (self.count - len(head) - len(tail)) // (len(self.pages) - 2)
 
     def changed_since(self, fork: Collection) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield the rows that differ from a fork's, reading only the pages that the two do not share."""
+        """Yield the rows added or changed since the copy `fork` was made, skipping the shared pages."""
         shared = set(map(id, fork._leaves))
         bounds = [None, *self._bounds, None]
         for number, page in enumerate(self.pages):

@@ -1,4 +1,4 @@
-"""`PagePool`, the buffer pool that keeps the leaves of one machine within a budget of memory.
+"""`PagePool`, the buffer pool that limits the memory for a machine's state by evicting pages to a file.
 
 Theory of operation
 -------------------
@@ -41,7 +41,7 @@ _decode: Final = msgspec.msgpack.Decoder(Columns).decode
 
 
 class Page:
-    """A leaf of rows that can be evicted to the page file. Reading a column loads it again.
+    """A block of a container's elements (*rows*) that can be evicted to a file. Reading it loads it again.
 
     Attributes:
         columns: The rows, or None while they are only in the file.
@@ -76,7 +76,7 @@ class Page:
 
 
 class PagePool:
-    """The memory budget and eviction order for the pages of all collections and forks of a machine.
+    """The memory budget and eviction order for all pages of a machine's state, and of copies of that state.
 
     Attributes:
         limit: The bytes of memory for pages, of which `used` are taken.

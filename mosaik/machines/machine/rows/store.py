@@ -54,7 +54,9 @@ _decode_columns: Final = msgspec.msgpack.Decoder(Columns).decode
 
 
 class Rows:
-    """A machine's encoded attributes by name.
+    """The encoded state of a machine: its attributes, timers and tasks, by name.
+
+    A *row* is one stored attribute, or one element of a container.
 
     `heads` tells how each attribute is stored, and holds its whole value or its empty container.
     `collections` has the rows of each attribute that is stored with a row per element.
@@ -70,7 +72,7 @@ class Rows:
         self.collections: Final[dict[str, Collection]] = {}
 
     def fork(self) -> "Rows":
-        """Return an independent copy, which another thread may use. It copies no row."""
+        """Return an independent copy, which another thread may use. It is a cheap copy-on-write copy."""
         fork = Rows(self.pool)
         fork.heads.update(self.heads)
         fork.collections.update({name: each.fork() for name, each in self.collections.items()})

@@ -1,4 +1,4 @@
-"""Sweeps: work on all rows of an attribute, in slices between ordinary commands.
+"""*Sweeps*: background jobs that visit all elements (*rows*) of an attribute, in steps between commands.
 
 Theory of operation
 -------------------

@@ -1,4 +1,4 @@
-"""Start a backfill from a command or a hook."""
+"""Start and run *backfills*: methods that the leader calls for each item of an attribute."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -20,7 +20,11 @@ _MAX_CALL_BYTES: Final = 64 << 10
 def new_backfill(
     definition: Definition, transaction: Transaction, call: bytes, then: bytes, bounds: Bounds
 ) -> Sweep:
-    """Return the `Sweep` for a backfill's encoded call and its ``then`` command, which may be empty."""
+    """Return the initial progress (`Sweep`) of a backfill that visits the keys within `bounds`.
+
+    `call` is the encoded call of its method. `then` is the encoded command to run at its end, and may be
+    empty.
+    """
     name = name_in(call)
     if len(call) + len(then) > _MAX_CALL_BYTES:
         raise ConfigError(
@@ -47,7 +51,10 @@ def new_backfill(
 def visitor_of(
     definition: Definition, machine: Any, sweep: Sweep, call: Any
 ) -> Callable[[Any, Any], None]:
-    """Return the function that a backfill runs per row. Raise if this code has redefined the backfill."""
+    """Return the function of (key, value) that a running backfill calls for each item.
+
+    Raise `CodecError` if this code declares the backfill over another attribute than it was started with.
+    """
     method = definition.commands[call.__class__].method
     if definition.backfill_sources.get(sweep.name) != sweep.source:
         raise CodecError(
@@ -61,7 +68,10 @@ def visitor_of(
 def complete_backfills(
     definition: Definition, machine: Any, transaction: Transaction, read: Callable[[bytes], Any]
 ) -> None:
-    """Run a migration's backfills to their end at once, because the next migration relies on them."""
+    """Run the backfills that a migration has started to their end now, instead of in the background.
+
+    The next migration may rely on their changes.
+    """
     timers = transaction.timers
     while timers is not None and (started := timers.first_staged_sweep()):
         timer, sweep = started
@@ -84,7 +94,7 @@ def _keys_to_visit(rows: Any, sweep: Sweep) -> list[Any]:
 
 
 def _run_sequel(definition: Definition, machine: Any, transaction: Transaction, call: Any) -> None:
-    """Run a backfill's ``then`` command, and ignore a rejection, as a timer would."""
+    """Run the ``then`` command that follows a backfill, and ignore `Rejected`, as for a timer's command."""
     handler = definition.commands[call.__class__]
     try:
         with InnerCall(transaction, handler.method.name, ()):

@@ -1,4 +1,4 @@
-"""Decide which sweeps a schema change starts and ends, and which must finish before it."""
+"""Decide which background jobs (*sweeps*) a schema change starts, ends or must wait for."""
 
 from collections.abc import Container, Iterable, Mapping
 
@@ -47,7 +47,7 @@ def index_sweeps(
 
 
 def deletion_sweep(rows: Rows, name: str) -> Sweep:
-    """Return a sweep that deletes retired fields from an attribute's present rows."""
+    """Return a background job that deletes the `Retired` fields from the present elements of an attribute."""
     collection = rows.collections[name]
     return Sweep(SweepKind.DELETION, name, name, collection.count, end=collection.end(-1))
 
@@ -84,11 +84,12 @@ def end_index_sweeps(rows: Rows, indexes: Mapping[str, DeclaredIndex]) -> list[C
 def awaited_sweep(
     definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec
 ) -> Sweep | None:
-    """Return a sweep that must end before the machine spec `new` replaces `old`, preferring a stuck one.
+    """Return a background job that must end before the schema in `new` replaces that in `old`, or None.
 
-    A migration must not see half of a backfill, and a backfill may still need the values that a spec
-    retires. A backfill over a dict cannot continue once the dict is a table. Every new schema waits for
-    deletion sweeps, because it might declare a half-deleted field again.
+    A job that has stopped with an error is preferred. A migration must not see half of a backfill, and a
+    backfill may still need the `Retired` values that the new schema deletes. A backfill over a dict cannot
+    continue once the dict is a table. Every new schema waits for the jobs that delete `Retired` fields,
+    because it might declare a half-deleted field again.
     """
     if not count_sweeps(rows) or structure_of(old) == structure_of(new):
         return None
@@ -107,7 +108,10 @@ def awaited_sweep(
 def require_no_backfill_of_retired(
     definition: Definition, rows: Rows, old: MachineSpec, new: MachineSpec
 ) -> None:
-    """Raise `RowDoesNotFit` if the spec `new` deletes retired values that a running backfill may need."""
+    """Raise `RowDoesNotFit` if the schema in `new` deletes `Retired` values while a backfill is running.
+
+    The backfill may still need to read them.
+    """
     for _, sweep in sweeps_in(rows):
         if sweep.kind is SweepKind.BACKFILL and (part := _retired_part(definition, old, new)):
             raise RowDoesNotFit(
@@ -117,7 +121,7 @@ def require_no_backfill_of_retired(
 
 
 def _retired_part(definition: Definition, old: MachineSpec, new: MachineSpec) -> str:
-    """Name a field or an attribute whose values the machine spec `new` deletes, or return ""."""
+    """Return the name of a `Retired` field or attribute whose values the schema in `new` deletes, or ""."""
     if structure_of(old) == structure_of(new):
         return ""
     schema, drops = definition.row_schema(old), definition.drops(new.version)
@@ -132,9 +136,10 @@ def _retired_part(definition: Definition, old: MachineSpec, new: MachineSpec) ->
 
 
 def describe_lost_mark(definition: Definition, spec: MachineSpec, stored: Iterable[str]) -> str:
-    """Return why this code is refused if it lacks `Retired` on a field that is still being deleted, or "".
+    """Return an error text if this code lacks a `Retired` field whose values are still being deleted, or "".
 
-    `stored` is the result of `MachineCode.stored_names`.
+    The code must keep the field, with `Retired`, until that background job has ended. `stored` is the result
+    of `MachineCode.stored_names`, which includes the running deletions.
     """
     recorded = contents_of(spec).schema
     if recorded is None or not any(it.startswith(own_key(SweepKind.DELETION, "")) for it in stored):

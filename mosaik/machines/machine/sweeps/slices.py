@@ -1,4 +1,4 @@
-"""`Slice`: one step of a sweep, in the transaction of its timer."""
+"""`Slice`: one step of a *sweep*, a background job that visits all elements (*rows*) of an attribute."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -85,7 +85,7 @@ class Slice:
         return max(self._count, 1)
 
     def _take(self, rows: Iterator[tuple[Any, Cell, Cell]]) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield as many rows as this slice has time for, and move the cursor."""
+        """Yield as many of `rows` as this step has time for, and remember the position of the last one."""
         limit, deadline = min(self.sweep.limit, self._pace.rows), inf
         for row in rows:
             if self._end is not None and row[0] > self._end:
@@ -142,13 +142,19 @@ class Slice:
                 return
 
     def _table_rows(self, transaction: Transaction) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield a table's rows after the cursor, looking up each anew, since the backfill may change them."""
+        """Yield the rows of a `Table` that the backfill has not visited yet.
+
+        Each row is looked up anew, because the backfill's method may change the table.
+        """
         name, start = self.sweep.source, self.sweep.start or None
         while row := next(transaction.elements(name).rows.after(self._cursor, start), None):
             yield row
 
     def _copy_keys(self, source: Elements, rows: Rows) -> None:
-        """Copy a dict's keys, to begin a backfill over it, because its sort keys may change later."""
+        """Begin a backfill over a dict by storing a copy of the dict's keys, over which it then iterates.
+
+        It cannot follow the positions in the dict itself, because commands may change those.
+        """
         if not source.rows.count:
             self._is_last = True
             return
@@ -187,14 +193,18 @@ class Slice:
         return staged.changes()
 
     def _shared_period_ms(self, rows: Rows) -> int:
-        """Return the delay before the next slice, stretched so that sweeps cannot starve other timers."""
+        """Return the milliseconds until this sweep's next step.
+
+        The delay grows with the number of running sweeps, so that they cannot starve other timers.
+        """
         used = min((time.perf_counter() - self._started) / self._pace.seconds, 1)
         return int(PERIOD_MS * max(used * len(_running_kinds(rows)), 1))
 
     def _next_limit(self) -> int:
-        """Return the row limit for the next slice, scaled by the time that this whole slice took.
+        """Return the most rows for the next step, scaled so that the step takes about `Pace.seconds`.
 
-        That is CPU time. On a busy host, slices would otherwise shrink until their commits cost the most.
+        The scaling uses this step's CPU time. With elapsed time, steps would shrink on a busy host until
+        committing them costs more than their work.
         """
         seconds = max(time.thread_time() - self._cpu_started, 1e-6)
         fitting = self.rows * self._pace.seconds / seconds

@@ -1,4 +1,7 @@
-"""The rows that say how far each sweep has come. Each belongs to the timer with the same key."""
+"""The stored progress of *sweeps*: background jobs that visit all elements (*rows*) of an attribute.
+
+Each sweep is driven by the timer with the same key.
+"""
 
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
@@ -69,7 +72,7 @@ def own_key(kind: SweepKind, name: str) -> str:
 
 
 def needs_slices(rows: Rows, name: str) -> bool:
-    """Return True if an attribute is so large that its rows must be visited by a sweep."""
+    """Return True if an attribute is too large to process at once, and needs a background job instead."""
     count, size = rows.size_of(name)
     return name in rows.collections and (count > _SMALL_ROWS or size > _SMALL_BYTES)
 

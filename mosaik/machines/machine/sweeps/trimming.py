@@ -1,4 +1,4 @@
-"""Remove the keys of deleted rows from mosaik's own rows, so that a purge leaves no copy of those keys.
+"""Remove the keys of deleted data from mosaik's own bookkeeping, so that `Group.purge` leaves no copy.
 
 A sweep is a background pass over a table, such as a backfill. It stores its bounds and its cursor
 as keys. Each of those keys moves to the nearest row that exists, so the sweep still has the same
@@ -38,7 +38,7 @@ class DropStaleKeys(
     tag_field=NAME_FIELD,
     forbid_unknown_fields=True,
 ):
-    """The log entry that removes the keys of deleted rows and timers from sweeps and stored trace contexts.
+    """The command that removes deleted keys from the progress of background jobs and from trace contexts.
 
     Attributes:
         sweep: The key that identifies the sweep to clean, or None.
@@ -49,13 +49,16 @@ class DropStaleKeys(
     traces: tuple[bytes, ...] = ()
 
     def changes(self, rows: Rows, now_ms: int) -> list[Change]:
-        """Return the changes to the rows. There are none if no stale key is left."""
+        """Return the changes to the state that remove the deleted keys, or [] if no such key is left."""
         changes = [] if self.sweep is None else _trim_sweep(rows, self.sweep, now_ms)
         return changes + _drop_traces(rows, self.traces)
 
 
 def is_stale_trace(rows: Rows, sort_key: bytes) -> bool:
-    """Return True if a trace context is stored at this sort key for a timer that no longer exists."""
+    """Return True if a tracing context is still stored for a timer that no longer exists.
+
+    `sort_key` is the position at which the timer was stored.
+    """
     traces, timers = rows.collections.get(TIMER_TRACES), rows.collections.get(TIMERS)
     has_timer = timers is not None and timers.get(sort_key) is not None
     return traces is not None and traces.get(sort_key) is not None and not has_timer

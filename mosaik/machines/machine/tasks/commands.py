@@ -38,12 +38,15 @@ class TaskCommand(
     """An internal command that changes the state of tasks, and runs no code of the application."""
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
-        """Apply this command at a term and log time, and return the number of tasks that it changed."""
+        """Apply this command to `store`, and return the number of tasks that it changed.
+
+        `term` and `now_ms` are the Raft term and the timestamp of the command's log entry.
+        """
         raise NotImplementedError
 
 
 class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
-    """The command with which the new leader of `term` ends the task runs of earlier leaders.
+    """The command with which the new leader of `term` requeues the tasks that earlier leaders were running.
 
     It also stores `periods`, the schedules of the periodic tasks in that leader's code.
     `is_handover` is True if the leader took office by a leadership transfer.
@@ -87,10 +90,10 @@ class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
 
 
 class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
-    """Reports that a task has returned. The `command` that it returned, if any, runs in the same entry.
+    """Reports that a task's function has returned. The `command` that it returned runs in the same log entry.
 
-    If the task has a `final_error`, the entry runs the command from the task's `on_failure`
-    instead.
+    `run` is the number of the attempt. If the task had already failed for good and only its `on_failure`
+    handler is being retried, the command from that handler runs instead.
     """
 
     id: str
@@ -158,9 +161,9 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
 
 
 class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
-    """Returns a running task to the queue, because its leader is closing or its code files have changed.
+    """Requeues a running task, because its leader is stopping or its source files have changed.
 
-    `is_in_doubt` is False if the function was not called.
+    `is_in_doubt` means that the attempt may have had an effect. It is False if the function was not called.
     """
 
     id: str
@@ -176,7 +179,10 @@ class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
 
 
 class ExtendLease(TaskCommand, frozen=True, tag="@extend_task_lease"):
-    """Lets the task runs that began in `term` continue for `duration_ms`, even if another member leads."""
+    """Lets a former leader keep running its tasks for `duration_ms`, before a new leader starts them again.
+
+    It applies to the attempts that began in the Raft term `term`.
+    """
 
     term: int
     duration_ms: int
@@ -186,7 +192,10 @@ class ExtendLease(TaskCommand, frozen=True, tag="@extend_task_lease"):
 
 
 class AwaitPurge(TaskCommand, frozen=True, tag="@await_purge"):
-    """Notes that a running task waits for a purge that begins after the log `index`. None ends the wait."""
+    """Notes that a running task waits for `Group.purge`, which erases deleted data from the disks.
+
+    Any purge that begins after the log `index` will do. An `index` of None ends the wait.
+    """
 
     id: str
     run: int
@@ -237,7 +246,10 @@ class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
 
 
 class EraseErrors(TaskCommand, frozen=True, tag="@erase_task_errors"):
-    """The command with which a purge erases old error texts of up to `BATCH` tasks that will run again."""
+    """The command that erases the old error texts of up to `BATCH` tasks that will run again.
+
+    `Group.purge` uses it, because those texts may quote deleted data.
+    """
 
     ids: list[str]
 

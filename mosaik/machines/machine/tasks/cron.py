@@ -1,4 +1,4 @@
-"""`Cron`, the calendar schedule of a periodic task. Only the leader computes its instants."""
+"""`Cron`, the calendar schedule of a periodic task. Only the leader computes the times at which it is due."""
 
 from datetime import datetime
 from typing import Final

@@ -81,12 +81,15 @@ class TaskRun:
 
 
 def with_group(run: TaskRun, group: Any) -> TaskRun:
-    """Return a copy of a run with another group. A copy with None can be sent to another process."""
+    """Return a copy of a `TaskRun` with another `group`. A copy with None can go to a child process."""
     return TaskRun(run.id, run.attempt, group, run.scheduled_at)
 
 
 class LiveRun(TaskRun):
-    """A run whose group lives on the running event loop, and may be used by any thread."""
+    """The `TaskRun` that a task gets on a real node. Its `group` works from any thread.
+
+    On the event loop, `group` is asynchronous. On any other thread, it is a blocking `ThreadGroup`.
+    """
 
     def __init__(self, id: str, attempt: int, group: Any, scheduled_at: datetime) -> None:
         super().__init__(id, attempt, group, scheduled_at)
@@ -133,7 +136,7 @@ class ThreadGroup:
         )
 
     def purge(self, *, backups: bool = False) -> PurgeReport:
-        """Run `mosaik.Group.purge` and block until it ends.
+        """Erase deleted data from every member as `mosaik.Group.purge` does, and block until that ends.
 
         Raise `PurgeIncomplete` if the purge is incomplete.
         """

@@ -1,4 +1,4 @@
-"""The tasks of a `Machine` as rows. Nothing here knows a class of the application.
+"""Store a `Machine`'s tasks in its replicated state (its *rows*), without using the application's classes.
 
 Three collections hold them. One has the state of each task in the order of enqueueing, and finds it by id.
 One has the encoded calls, so that a change of state does not log the arguments again. The third is an index,
@@ -92,9 +92,10 @@ class Pause(IntEnum):
 
 
 class PurgeCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Notes that a task called ``purge`` in its run number `run`, and is still waiting for it.
+    """Notes that a task called `Group.purge` in its attempt number `run`, and is still waiting for it.
 
-    Any purge that begins after the log `index` satisfies that call.
+    A purge erases deleted data from the disks. Any purge that begins after the log `index` satisfies the
+    call.
     """
 
     run: int
@@ -174,7 +175,10 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def owes_command(self) -> bool:
-        """True if the function is finished for good, but its result or `on_failure` is not yet applied."""
+        """True if the function will not run again, but a final command still has to be applied.
+
+        That is the command that the function returned, or the one from its `on_failure` handler.
+        """
         return self.has_returned or bool(self.final_error)
 
     @property
@@ -183,14 +187,14 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FinalFailure(NamedTuple):
-    """A task whose function gets no further run, with its last error and its encoded call."""
+    """A task that has failed for good, with the encoded call that its `on_failure` handler needs."""
 
     task: TaskState
     call: bytes
 
     @property
     def error(self) -> str:
-        """The error that `on_failure` gets, which is the same each time."""
+        """The error to pass to the task's `on_failure` handler. A retry of the handler gets the same."""
         return self.task.final_error or self.task.error
 
 
@@ -203,9 +207,9 @@ def _text(text: str) -> bytes:
 
 
 def _index_rows(task: TaskState | None) -> dict[bytes, int]:
-    """Return the rows that a task has in the task index, as a map from sort key to value.
+    """Return a task's entries in the index that finds tasks by phase, queue or key, as {sort key: value}.
 
-    The key of each such row is the task's id.
+    Each entry is stored with the task's id.
     """
     if task is None:
         return {}
@@ -243,14 +247,17 @@ def has_had_tasks(rows: Rows) -> bool:
 
 
 def change_stamp(rows: Rows) -> object:
-    """Return a token that compares equal as long as no task, pause or suspension has changed."""
+    """Return a token for detecting changes: it stays equal while no task is changed, paused or suspended."""
     states = rows.collections.get(STATES, _NO_ROWS)
     paused = rows.collections.get(_PAUSED, _NO_ROWS)
     return ref(states), states.writes, paused.writes, _HELD in rows.heads
 
 
 def data_stamp(rows: Rows) -> object:
-    """Return a token that changes with every write to the rows, except those to task states and leases."""
+    """Return a token that changes whenever the stored data does, apart from the progress of tasks.
+
+    Comparing two tokens tells whether anything else was written in between.
+    """
     progress = STATES, _INDEX, _LEASES
     heads = {name: head for name, head in rows.heads.items() if name not in progress}
     collections = {name: it for name, it in rows.collections.items() if name not in progress}
@@ -258,7 +265,7 @@ def data_stamp(rows: Rows) -> object:
 
 
 class TaskStore:
-    """Reads and writes the tasks that `rows` store. Write nothing while an iterator is in use.
+    """Reads and writes the tasks in a machine's state, `rows`. Write nothing while an iterator is in use.
 
     A write changes the rows at once, and is also added to `changes` for the log. `lifecycle` sets
     `final_failure` when a task has failed for the last time.
@@ -288,14 +295,17 @@ class TaskStore:
         return _HELD in self._rows.heads
 
     def paused(self) -> dict[str, Pause]:
-        """Return the paused functions by name."""
+        """Return the names of the task functions that are paused, each with the reason."""
         paused: dict[str, Pause] = {}
         for _, names, reasons in self._collection(_PAUSED).scan():
             paused.update(zip(names, map(Pause, reasons), strict=True))
         return paused
 
     def leases(self) -> dict[int, int]:
-        """Return, for each term with a lease, the log time until which task runs may outlive its leader."""
+        """Return, by Raft term, the time until which that term's former leader may keep running its tasks.
+
+        The times are timestamps of the log, in Unix milliseconds.
+        """
         leases: dict[int, int] = {}
         for terms, _, expiries in self._collection(_LEASES).scan():
             leases.update(zip(terms, expiries, strict=True))
@@ -397,7 +407,10 @@ class TaskStore:
         return next(self.in_queue(queue), None)
 
     def with_key(self, name: str, key: str, *, started: bool) -> list[TaskState]:
-        """Return the unfailed tasks of function `name` that have `key`, and have or have not `started`."""
+        """Return the tasks of the function `name` that have `key`, except failed or replaced ones.
+
+        `started` selects the tasks that have run at least once, or else those that have not.
+        """
         part = _KEY_STARTED if started else _KEY_UNSTARTED
         return [*self._under(part + _text(name) + _text(key))]
 

@@ -1,4 +1,4 @@
-"""`CheckedElements`: the rows of a container whose type is narrower in this code than in the log."""
+"""`CheckedElements`: access to a container that may store values which this code's types no longer allow."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -9,10 +9,11 @@ from mosaik.machines.machine.views.elements import KEYS, VALUES, Elements
 
 
 class CheckedElements(Elements):
-    """`Elements` that check each key and value with `require_fit` before the application sees it.
+    """A container's stored elements, each checked against this code's types before the application sees it.
 
-    `require_fit` takes a row in which the cell that is not being read is `UNSAVED`. So a command can still
-    replace or delete a row that does not fit.
+    `require_fit` raises for a (key, value) pair that does not fit. Only the half that is being read is
+    passed, and the other half is `UNSAVED`. So a command can still replace or delete an element that does not
+    fit.
     """
 
     __slots__ = ("require_fit",)
@@ -36,7 +37,7 @@ class CheckedElements(Elements):
     def _read(
         self, what: int, leaves: Iterator[Columns], on_resize: str, resizes: int
     ) -> Iterator[Iterator[Any]]:
-        """Read row by row, because the shortcuts for whole leaves would skip the check."""
+        """Iterate element by element, because the base class's decoding of blocks would skip the check."""
         for sort_keys, cells, stored in leaves:
             self.access.check()
             keys, values = map(self.key, cells), map(self.value, sort_keys, stored)

@@ -13,7 +13,7 @@ from mosaik.state_machine.values.table import Table, set_key_type
 
 
 class ConvertedElements(CheckedElements):
-    """`Elements` that convert each key and value cell to this code's type before decoding it."""
+    """A container's stored elements, converted to this code's key and value types as they are read."""
 
     __slots__ = ("convert_key", "convert_value")
 
@@ -46,7 +46,7 @@ class ConvertedElements(CheckedElements):
 
 
 class UnsortedTableView(DictView):
-    """A view that acts as a `Table` while the attribute's rows are still stored as a dict.
+    """Acts as a `Table`, a mapping sorted by key, for an attribute that is still stored as a dict.
 
     Each loop and each range sorts all keys.
     """

@@ -1,4 +1,7 @@
-"""The view of a `deque`. Its rows are numbered in order, so a change in the middle moves the shorter side."""
+"""The view that lets commands use stored elements as a `deque`.
+
+The elements are stored under consecutive numbers, so a change in the middle renumbers the shorter side.
+"""
 
 import operator
 import sys

@@ -1,4 +1,4 @@
-"""The views of `dict`, its three subclasses, and `Table`.
+"""The *views* that let commands use stored elements as a `dict`, one of its three subclasses, or a `Table`.
 
 The sort keys of a dict are serial numbers, which keep the order of insertion. Those of a table are its keys.
 """
@@ -163,9 +163,10 @@ class TableView(_MappingView, Table[Any, Any]):
         return self._elements.key_type
 
     def _find(self, key: Any) -> Any:
-        """Return a key's sort key, or None.
+        """Return the position (sort key) at which `key` is stored, or None.
 
-        The key is tried unconverted first, so that code can remove a stored key of an earlier type.
+        The key is tried as it is before it is converted to the declared key type. So code can remove a key
+        that was stored with an earlier type.
         """
         sort_key, key_type = ContainerView._find(self, key), self._elements.key_type
         if sort_key is not None or key_type is None or key.__class__ in key_type.exact:

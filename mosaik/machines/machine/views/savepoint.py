@@ -22,8 +22,8 @@ from mosaik.state_machine.values.object_state import states_within
 class Savepoint:
     """The steps that undo a command which another command has called.
 
-    `views` is the base class of the views of rows. They add their own undo steps, so `watch` skips
-    them.
+    `views` is the base class of the containers that are backed by the stored state. They add their own undo
+    steps, so `watch` skips them.
     """
 
     __slots__ = ("_check", "_seen", "_views", "steps")
@@ -35,7 +35,10 @@ class Savepoint:
         self._seen: Final[dict[int, Any]] = {}
 
     def watch(self, value: Any) -> None:
-        """Snapshot the mutable objects in a value before the inner command gets it, for `undo`."""
+        """Remember the contents of the mutable objects in a value, so that `undo` can restore them.
+
+        Call it before the inner command gets the value.
+        """
         for state in states_within(value, self._seen, self._views):
             self._check()
             self.steps.append(state.restore)

@@ -1,4 +1,4 @@
-"""The view of a `set`. Its items are the keys of its rows, so it iterates and pops in sorted order."""
+"""The view that lets commands use stored elements as a `set`. It iterates and pops in sorted order."""
 
 # The stubs of `operator` leave some of its functions untyped.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false

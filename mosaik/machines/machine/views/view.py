@@ -1,4 +1,4 @@
-"""The base class of all views.
+"""The base class of *views*: objects that act as a dict, set, deque or `Table`, but use the stored state.
 
 A view does not derive from the container it stands for, because code in C, such as a JSON encoder, would
 read the empty base object. Such code raises `TypeError` instead. Like `weakref.proxy`, a view reports the
@@ -154,7 +154,7 @@ class ContainerView:
         self._elements.clear()
 
     def _find(self, key: Any) -> Any:
-        """Return the sort key of a key's row, or None."""
+        """Return the position (sort key) at which `key` is stored, or None."""
         elements, sort_key = self._elements, self._sort_key_of(key)
         elements.access.check()
         if (row := elements.rows.get(sort_key)) is None:
@@ -164,19 +164,22 @@ class ContainerView:
         return sort_key
 
     def _add(self, key: Any, value: Any) -> None:
-        """Add the row of a new key."""
+        """Store a key that the container does not have yet, with its value."""
         elements, sort_key = self._elements, self._sort_key_of(key)
         cell = elements.access.encode(stored_key(key, sort_key), f"{elements.where}[key]")
         elements.put(sort_key, cell, value)
 
 
 def view_of(cls: type[ContainerView], elements: Elements) -> Any:
-    """Return a new view of rows. It runs no `__init__`, and is faster than calling the class."""
+    """Return a new view of the class `cls` over `elements`. This skips `__init__`, which makes it faster."""
     view: Any = object.__new__(cls)
     view._elements = elements
     return view
 
 
 def elements_of(view: ContainerView) -> Elements:
-    """Return a view's `Elements`. It is a function because a method would hide `Counter.elements`."""
+    """Return the `Elements` object through which a view reads and writes the stored state.
+
+    It is a function because a method named `elements` would hide `Counter.elements`.
+    """
     return view._elements  # pyright: ignore[reportPrivateUsage]

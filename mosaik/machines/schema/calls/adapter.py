@@ -2,15 +2,16 @@
 
 Theory of operation
 -------------------
-A receiver is a member, for a client; the leader, for a member; and the spec in force, for the leader. An
-`Adapter` removes the parts that the receiver lacks if they have their default, and names any other such part.
+For a client, the receiver is a member. For a member, it is the leader. For the leader, it is the schema that
+the log has recorded (the *spec in force*). A *part* of a call is an argument, a field or a container's items.
+An `Adapter` removes the parts that the receiver lacks if they have their default, and reports any other such
+part.
 
-An idempotency key comes with a fingerprint of its command, which the group compares with that of
-the first use. Older code knows no added part, so the fingerprint is that of the command without the
-added parts that have their default. Any sender or leader that knows that a part was added, and
-finds the part at its default, recomputes the fingerprint without it. A retired part stays in the
-fingerprint even after the code has deleted it, so its default is filled in before the fingerprint
-is computed.
+An idempotency key comes with a *fingerprint*, a hash of its command, which the group compares with that of
+the first use. Older code knows no added part, so the fingerprint is that of the command without the added
+parts that have their default. Any sender or leader that knows that a part was added, and finds the part at
+its default, recomputes the fingerprint without it. A part that is marked `Retired()` stays in the fingerprint
+even after the code has deleted it, so its default is filled in before the fingerprint is computed.
 """
 
 from collections.abc import Callable, Mapping
@@ -42,8 +43,9 @@ from mosaik.primitives.session_header import FINGERPRINT_SIZE, fingerprint_of, u
 class Calls(NamedTuple):
     """The commands or the queries that a `Machine` declares. ``kind`` is "command" or "query".
 
-    ``describe`` returns the schema of a machine version, given the class tags to leave out. These
-    calls are encoded without the class tags in ``untagged``.
+    A class tag is the name that identifies an argument's class in its encoding. These calls are encoded
+    without the tags in ``untagged``. ``describe`` returns the schema of a machine version, given the tags to
+    leave out.
     """
 
     machine: str
@@ -59,7 +61,10 @@ class Calls(NamedTuple):
         return trees.queries if self.kind == "query" else trees.commands
 
     def tagged_like(self, version: int, receiver: Trees) -> "Calls":
-        """Return these calls without the class tags that the receiver's schema lacks; see `tags`."""
+        """Return these calls, set to omit each class's `__tag__` where the receiver's schema expects none.
+
+        The tag is the name that identifies a class in the encoding; see the module `tags`.
+        """
         if self.untagged:
             return self
         own = self.describe(version, self.untagged)
@@ -70,11 +75,15 @@ class Calls(NamedTuple):
         return self._replace(union=reduce(lambda one, other: one | other, members), untagged=tags)
 
     def default_flaw(self, version: int, path: str) -> str:
-        """Say why a call cannot omit the argument or field at a path, or return "" if it can."""
+        """Return why a call cannot omit the argument or field at ``path``, or "" if it can.
+
+        A path looks like ``put.order.note``. Only an argument or field with a constant default can be
+        omitted.
+        """
         return "" if call_defaults(self.union, version, {path}) else "it has no constant default"
 
     def tag_remover(self, version: int) -> Callable[[bytes], bytes]:
-        """Return a function that removes the `untagged` class tags from an encoded call."""
+        """Return a function that removes from an encoded call the class names (tags) listed in `untagged`."""
         if not self.untagged:
             return bytes
         tree = self.of_kind(self.describe(version, frozenset()))
@@ -95,11 +104,11 @@ class Calls(NamedTuple):
 
 
 class Adapter:
-    """Rewrites the encoded calls of one machine version so that a receiver's schema accepts them.
+    """Rewrites the encoded commands or queries of this code so that a receiver's schema accepts them.
 
-    ``added`` has the defaults that the receiver has recorded for added arguments and fields, by
-    path. Those need not be in force yet. ``refused`` maps the name of each call that must be
-    refused to what the receiver lacks for it.
+    ``added`` has the default values that the receiver has recorded for newly added arguments and fields, by
+    path. The group need not have adopted those arguments and fields yet. ``refused`` maps the name of each
+    call that must be refused to a description of what the receiver lacks for it.
     """
 
     def __init__(
@@ -160,7 +169,11 @@ class Adapter:
 
     @cached_property
     def _fingerprint_editors(self) -> tuple[Editor, Editor]:
-        """The two editors that fill in deleted parts and omit added ones before a command is hashed."""
+        """The two editors that make a command hash the same in every release, for its idempotency key.
+
+        The first fills in the defaults of arguments and fields that the code has deleted. The second removes
+        newly added ones that have their default value.
+        """
         fill, omit = (
             {part: with_fingerprint_times(part, value, write) for part, value in defaults.items()}
             for defaults, write in (
@@ -184,7 +197,10 @@ class Adapter:
         return self._strict.apply(self.without_tags(call))
 
     def with_retired(self, call: bytes) -> bytes:
-        """Return an encoded call with the defaults of retired arguments that the sender's code deleted."""
+        """Add to an encoded call the defaults of the arguments that the sender's code has already deleted.
+
+        These arguments were marked `Retired()`, and the receiver's schema still has them.
+        """
         return self._to_undeleted.apply(call)
 
     def _earliest(self, call: bytes) -> bytes:
@@ -193,9 +209,11 @@ class Adapter:
     def adapt_key(
         self, key: bytes, call: bytes, complete: Callable[[bytes], bytes] = bytes
     ) -> bytes:
-        """Return the `SessionHeader.key`, with its fingerprint, that older code computes for a command.
+        """Return an idempotency key with its hash of the command recomputed as older code would compute it.
 
-        ``complete`` fills in the arguments and fields that the command's sender has left out.
+        The group compares that hash to recognize a retry, so it must not change between releases. ``key`` is
+        a `SessionHeader.key`, which ends with the hash. ``complete`` fills in the arguments and fields that
+        the command's sender has left out.
         """
         with suppress(
             Exception

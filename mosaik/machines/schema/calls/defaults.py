@@ -1,4 +1,4 @@
-"""Find and encode the defaults of the arguments and fields that an encoded call may omit."""
+"""Find and encode the defaults of the arguments and fields that an encoded command or query may omit."""
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -24,11 +24,12 @@ def call_defaults(
     paths: Collection[str] | None = None,
     recorded: Mapping[str, bytes] = {},
 ) -> dict[str, bytes]:
-    """Return the encoded defaults within a call, or a union of calls, by their paths in the schema.
+    """Return the encoded defaults of a call's arguments and fields, by paths such as ``put.order.note``.
 
-    A default that varies, or is not of its type, is left out. Only the factories of ``paths`` are called.
-    A ``recorded`` default replaces that of the code. It must be of the declared type, because it may stem
-    from a release that was rolled back.
+    ``call_type`` may also be a union of calls. A default that varies, or is not of its type, is left out. If
+    ``paths`` is given, only those defaults are computed. A default in ``recorded``, from the log, replaces
+    that of the code. It does so only if it is of the declared type, because it may stem from a release that
+    was rolled back.
     """
     defaults: dict[str, bytes] = {}
     for call in union_members(call_type) if paths is None or paths else ():
@@ -42,7 +43,10 @@ def call_defaults(
 
 
 def unfit_defaults(call: Any, version: int, recorded: Mapping[str, bytes]) -> list[str]:
-    """Return the paths within a call whose types do not allow their ``recorded`` defaults."""
+    """Return the paths of a call's arguments and fields whose default in ``recorded`` has the wrong type.
+
+    ``recorded`` holds the encoded defaults from the log, by paths such as ``put.order.note``.
+    """
     return [
         path
         for path, (cls, name) in described_fields(call, version).items()
@@ -89,10 +93,10 @@ def optional_paths(call_type: Any, version: int) -> set[str]:
 def added_defaults(
     call_type: Any, version: int, pairs: Pairs, earlier: Mapping[str, bytes]
 ) -> dict[str, bytes]:
-    """Return the encoded defaults of the arguments and fields that new code adds without `Since`, by path.
+    """Return the encoded defaults of the arguments and fields that a new release adds, by path.
 
-    ``pairs`` matches the old calls with the new ones. A default in ``earlier`` overrides the
-    default in the code.
+    Those with a `Since` annotation are left out, because the schema itself holds their defaults. ``pairs``
+    matches the old calls with the new ones. A default in ``earlier`` overrides the default in the code.
     """
     paths = {part.path for part in pairs.new_fields() if part.slot.since == 1}
     return call_defaults(call_type, version, paths, earlier)
@@ -107,9 +111,10 @@ def omissible_defaults(
 ) -> dict[str, bytes]:
     """Return the defaults of the arguments and fields that stored calls and older callers may omit, by path.
 
-    These are the ones that ``code`` adds, the ones that have lost their `Since`, and the ones in
-    ``earlier``, whose paths may have changed. ``code`` is the schema of ``call_type`` in
-    ``version``. That schema itself holds the default of anything that has a `Since`.
+    These are the ones that ``code`` adds to the ``recorded`` schema, the ones whose `Since` annotation was
+    removed, and the ones in ``earlier``, whose paths may have changed. ``code`` is the schema of
+    ``call_type`` in ``version``. `Since` names the version that added a field, and the schema itself holds
+    the default of such a field.
     """
     pairs = Pairs(recorded, Tree(code.schema, deleted_parts(recorded, code.commands)))
     defaults = added_defaults(call_type, version, pairs, earlier)

@@ -1,8 +1,9 @@
-"""`Editor`, which adds and removes the optional parts of encoded calls.
+"""`Editor`, which adds and removes optional arguments and fields in encoded commands and queries.
 
-It works on MessagePack and a `Tree`, so it needs no class and runs no code of the application. It takes apart
-only what leads to an edit, and keeps the bytes and the order of all the rest. A call from which an added
-part was removed is thus exactly the call that the earlier code encodes.
+It works on MessagePack and a `Tree`, which describes each call's arguments, so it needs no class and runs no
+code of the application. It takes apart only what leads to an edit, and keeps the bytes and the order of all
+the rest. A call from which an added argument or field was removed is thus exactly the call that the earlier
+code encodes.
 """
 
 import json
@@ -186,7 +187,11 @@ def _move_from_extra(values: dict[Any, Any], names: list[Any]) -> None:
 
 
 def _in_declared_order(record: RecordNode, keys: list[str], filled: set[str]) -> list[str]:
-    """Return the keys of an encoded object, with each filled-in retired field at its declared position."""
+    """Return an encoded object's keys, with each key of ``filled`` that is retired at its declared position.
+
+    A retired field is one that is marked `Retired()` for removal. Its position matters, because the hash that
+    goes with an idempotency key depends on the order of the fields.
+    """
     orders = {it: mark.order for it in keys if it in filled and (mark := record.fields[it].retired)}
     ordered = [it for it in keys if it not in orders]
     # The order of a field names those that were deleted after it, so these are inserted first.
@@ -198,7 +203,7 @@ def _in_declared_order(record: RecordNode, keys: list[str], filled: set[str]) ->
 
 
 def _leading_to(tree: Tree, edited: set[Part | RecordNode]) -> set[Part | RecordNode]:
-    """Return the edited nodes of a tree, and all nodes that contain one of them."""
+    """Return the ``edited`` arguments and fields, and all calls, classes and containers that contain them."""
     owners: dict[Part | RecordNode, list[Part | RecordNode]] = {}
     everything: list[Part | RecordNode] = [*tree.records, *tree.parts.values()]
     for owner in everything if edited else ():
@@ -218,7 +223,7 @@ def _children(owner: Part | RecordNode) -> Iterator[Part | RecordNode]:
 
 
 def with_fingerprint_times(part: Part | None, encoded: Any, write: TimeWriter) -> bytes:
-    """Re-encode a value for a fingerprint, with each date or time in it encoded by ``write``."""
+    """Re-encode a value for the command hash of an idempotency key, with ``write`` for each time in it."""
     if part is None:
         return bytes(encoded)
     is_map, items = split_encoded(encoded)
@@ -253,18 +258,18 @@ def _fingerprint_scalar(part: Part, encoded: Any, write: TimeWriter) -> bytes:
 
 
 def time_as_filled(label: str, text: str, cls: Any) -> bytes:
-    """Encode a time for an idempotency fingerprint, if the time is in the default of a deleted argument.
+    """Encode a time in the default of a deleted argument, for the command hash of an idempotency key.
 
-    Groups have stored such fingerprints, so these bytes must never change.
+    Groups have stored such hashes, so these bytes must never change.
     """
     return encode(label + (fingerprint_text(read_clock(text, cls)) if text.endswith("]") else text))
 
 
 def time_as_given(label: str, text: str, cls: Any) -> bytes:
-    """Encode a time as the idempotency fingerprint does when the caller has passed it as an argument.
+    """Encode a time that the caller passed as an argument, for the command hash of an idempotency key.
 
-    `label` is the prefix that names the time's class in a union, or "". A time without one is encoded without
-    the name of its zone.
+    `label` is the prefix that names the time's class in a union, or "". A time without a label is encoded
+    without the name of its zone.
     """
     if label:
         return time_as_filled(label, text, cls)
@@ -273,7 +278,7 @@ def time_as_given(label: str, text: str, cls: Any) -> bytes:
 
 
 def _item_of(part: Part, at: int, *, is_map: bool) -> Part | None:
-    """Return the `Part` that describes item ``at`` of a container. A map alternates keys and values."""
+    """Return the description of the item at index ``at`` of a container. A map alternates keys and values."""
     step = ("key", "value")[at % 2] if is_map else "item"
     return part.items.get(step) or part.items.get(str(at))
 
@@ -303,7 +308,10 @@ def _record_of(part: Part, is_map: bool, items: list[Any]) -> RecordNode | None:
 
 
 def _find_new_member(part: Part, other: Part, record: RecordNode | None, encoded: Any) -> str:
-    """Name the type or constant of an encoded value if ``part`` allows it and ``other`` does not, else ""."""
+    """Return the name of an encoded value's type or constant if ``part`` allows it but ``other`` does not.
+
+    ``part`` and ``other`` describe the same argument or field in two releases. Otherwise return "".
+    """
     if record is not None:
         return "" if record.layout in other.records else str(record.layout)
     is_map, items = split_encoded(encoded)
@@ -324,7 +332,10 @@ def _find_new_member(part: Part, other: Part, record: RecordNode | None, encoded
 
 
 def _is_unlisted(part: Part, value: Any) -> bool:
-    """Return True if an argument's type lacks a value, so only an enum's ``_missing_`` could take it."""
+    """Return True if ``value`` is not among the enum values or literals that an argument's type lists.
+
+    Only an enum's ``_missing_`` method could accept such a value.
+    """
     if value.__class__ not in (int, str) or json.dumps(value) in part.labels:
         return False
     if isinstance(value, str) and part.has_text_form:

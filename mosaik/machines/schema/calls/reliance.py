@@ -1,6 +1,7 @@
-"""`Reliance`: the defaults on which a sender's commands rely if their receiver has older code.
+"""`Reliance`: the default values that the log must record before newer code sends commands to older code.
 
-`mosaik.replica.apply.versions.defaults` explains how the group records them.
+The sender leaves a new argument or field out of a command if it has its default, so that default must never
+change afterwards. `mosaik.replica.apply.versions.defaults` explains how the group records the defaults.
 """
 
 from collections.abc import Mapping
@@ -16,9 +17,9 @@ MAX_RELIED_BYTES: Final = 256 << 10
 
 
 class ReliedDefaults(NamedTuple):
-    """The defaults of new fields and arguments that a sender asks the log to record.
+    """A request to record in the log the default values of a sender's new fields and arguments.
 
-    They are not yet in force under the machine spec whose digest is ``structure``.
+    ``structure`` is the digest of the recorded schema that still lacks these defaults.
     """
 
     structure: bytes
@@ -32,13 +33,11 @@ class Reliance(NamedTuple):
     """The default values that the log must record before a sender may send some commands to older code.
 
     Attributes:
-        commands: The names of the commands whose arguments or results have a field that the
-            receiver lacks.
+        commands: The names of the commands whose arguments or results have a field that the receiver lacks.
         encoded: The encoded `ReliedDefaults`.
-        arguments: The defaults of the new arguments, by path. Only these values may be left out of
-            a call.
-        flags: The usage flags that keep later releases from replacing the defaults, or None if the
-            spec in force lacks one of the defaults.
+        arguments: The defaults of the new arguments, by path. Only these values may be left out of a call.
+        flags: The flags in the replicated state that mark the defaults as used, so that no later release
+            replaces them. None if the group's recorded schema lacks one of the defaults.
         obstacle: Why the defaults cannot be recorded, and the remedy. The commands must then wait.
     """
 
@@ -49,7 +48,10 @@ class Reliance(NamedTuple):
     obstacle: str = ""
 
     def concerns(self, call: bytes) -> bool:
-        """Return True if an encoded command relies on the defaults."""
+        """Return True if an encoded command, or a command in an encoded batch, is named in `commands`.
+
+        Such a command may be sent only once the log has recorded the defaults.
+        """
         if not self.commands:
             return False
         calls = calls_in(call) if call.startswith(PACK_PREFIX) else [call]

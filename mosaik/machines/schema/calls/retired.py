@@ -1,14 +1,14 @@
-"""Track the arguments and fields of calls that are marked `Retired()`, also after the code deletes them.
+"""Track the arguments and fields that are marked `Retired()` for removal, also after the code deletes them.
 
 Theory of operation
 -------------------
-A retired part stays in the schema, where it gets a `Retirement`. Once that is recorded,
-the part can have only its default.
+A retired argument or field, here called a *part*, stays in the schema, where it gets a `Retirement`. Once the
+log has recorded that, the part can have only its default.
 
-The application may then delete the part's line from its code. But timers, tasks and older callers
-still hold the part, and so do the fingerprints of idempotency keys. The spec's history therefore
-keeps the part permanently, beside the schema on which members agree; see `recorded_calls`. Code
-without the line drops the part before it decodes a call.
+The application may then delete the part's line from its code. But timers, tasks and older callers still hold
+the part, and so do the command hashes of idempotency keys. The recorded `History` therefore keeps the part
+permanently, beside the schema on which members agree; see `recorded_calls`. Code without the line drops the
+part before it decodes a call.
 """
 
 from functools import lru_cache
@@ -21,13 +21,19 @@ from mosaik.primitives.machine_spec import MachineSpec
 
 @lru_cache(maxsize=16)
 def recorded_trees(spec: MachineSpec) -> Trees:
-    """Return the trees of a machine spec's commands and queries, including deleted arguments."""
+    """Return the argument trees of the commands and queries in a schema that the log has recorded.
+
+    They include the retired arguments that the code has since deleted.
+    """
     contents = contents_of(spec)
     return Trees(contents.calls, contents.history.deleted_arguments)
 
 
 def recorded_calls(spec: MachineSpec) -> Tree:
-    """Return the tree of a machine spec's commands and tasks, including deleted arguments."""
+    """Return the argument tree of the commands and tasks in a schema that the log has recorded.
+
+    It includes the retired arguments that the code has since deleted.
+    """
     return recorded_trees(spec).commands
 
 

@@ -1,11 +1,12 @@
-"""Omit a class's `__tag__` from calls to a receiver whose schema has that class without a tag.
+"""Omit a class's `__tag__`, its name in the encoding, from calls to a receiver that expects no tag.
 
 Theory of operation
 -------------------
 A class with `__tag__` sends that tag even outside a union, so that it can join one later. But a class that
-gets `__tag__` when it is renamed has had no tag there, and old callers, timers and fingerprints have none.
-The code is the same in both cases, so the receiver's schema decides. For the leader that is the spec in
-force, and so such a tag is never recorded. Decoding needs no help: outside a union, a tag is optional.
+gets `__tag__` when it is renamed has had no tag there, and old callers, timers and the command hashes of
+idempotency keys have none. The code is the same in both cases, so the receiver's schema decides. For the
+leader, that is the schema which the log has recorded, and so such a tag is never recorded. Decoding needs no
+help: outside a union, a tag is optional.
 """
 
 from collections.abc import Mapping

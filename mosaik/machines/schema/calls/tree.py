@@ -1,8 +1,8 @@
-"""The calls of a `Schema` as a tree of arguments and fields, each with a path such as `put.order.note`.
+"""A `Schema`'s commands and queries as a tree of arguments and fields, with paths like `put.order.note`.
 
-The log has defaults and retirements by these paths, and fingerprints depend on those, so a path can never
-change. A class has a node for each position where it occurs. But one that contains itself has a single node
-in each call, at its first position, and the tree then has a cycle.
+The log records defaults and `Retired()` marks by these paths, and the command hashes of idempotency keys
+depend on those records, so a path can never change. A class has a node for each position where it occurs. But
+one that contains itself has a single node in each call, at its first position, and the tree then has a cycle.
 """
 
 import json
@@ -33,7 +33,10 @@ _EMPTY: Final = ("c0", "80", "90")
 
 
 class Layout(NamedTuple):
-    """How a class with fields is encoded in a call: as an array or a map, and with which tag in a union."""
+    """How a class with fields is encoded in a call: as an array or as a map.
+
+    In a union, ``tag`` is the value that identifies the class, and ``tag_field`` is the key that holds it.
+    """
 
     is_array: bool = False
     tag_field: str = ""
@@ -47,7 +50,7 @@ class Layout(NamedTuple):
 
 
 class Meaning(NamedTuple):
-    """What an encoded enum value stands for: the enum's tag, and the member's name and aliases."""
+    """The enum member that an encoded value stands for: the enum's stored name, and the member's names."""
 
     tag: str
     names: tuple[str, ...]
@@ -75,16 +78,17 @@ class RecordNode:
 
 @dataclass(eq=False)
 class Part:
-    """A node for one argument, field or container item. Its type is the union of `labels` and `records`.
+    """The tree's node for one argument, field or container item, which describes the types that it allows.
+
+    Its type is the union of `labels` and of the classes in `records`.
 
     Attributes:
         call: The name of the command or query that contains it.
-        deleted: Its description, if it is retired and the most recently recorded code has deleted
+        deleted: Its description, if it was marked `Retired()` and the most recently recorded code has deleted
             it.
-        labels: The texts that name its scalar and container types, and one for each value of its
-            enums.
+        labels: The texts that name its scalar and container types, and one for each value of its enums.
         meanings: The enum member that each such value stands for, by its label.
-        items: The parts within its containers, by the keys of `Slot.items`.
+        items: The nodes for the contents of its containers, by the keys of `Slot.items`.
     """
 
     path: str
@@ -118,14 +122,17 @@ class Part:
 
     @property
     def omitted(self) -> bytes | None:
-        """The encoded default that senders omit, or None if there is none or its exact bytes are unknown."""
+        """The encoded default value that senders leave out of a call instead of sending it.
+
+        It is None if senders always send this argument or field, or if the default's exact bytes are unknown.
+        """
         if self.default in ("", "None"):
             return None
         is_plain = self.default in _EMPTY or not _has_tags(self, set())
         return bytes.fromhex(self.default) if is_plain else None
 
     def lacks(self, other: "Part") -> list[str]:
-        """Return the members of ``other``'s union that allow a value which this part refuses."""
+        """Return the names of the types in ``other``'s union that allow a value which this type refuses."""
         # The `str` of a `TextForm` takes only the texts of its members.
         general = [it for it in self.labels if not kind_of_constant(it)]
         general = [it for it in general if it != "str" or not self.has_text_form]
@@ -135,15 +142,16 @@ class Part:
     def is_encoded_like(self, other: "Part") -> bool:
         """Return True if this argument or field and ``other`` use the same encoding for values both allow.
 
-        They do not if only one has a `TextForm`, which prefixes texts, or is a `JsonValue`, which
-        narrows `Any`.
+        They do not if only one of them converts its values to text with a `TextForm`, which may add a prefix,
+        or if only one is a `JsonValue`, which allows less than `Any`.
         """
         return not any(it.startswith("text(") or it == "json" for it in self.labels ^ other.labels)
 
     def is_decided_by_value(self, other: "Part") -> bool:
-        """Return True if an encoded value alone shows whether this type, ``other`` or both allow it.
+        """Return True if one can tell from an encoded value alone whether this type and ``other`` allow it.
 
-        A value that both types allow must also mean the same to both.
+        The two are the types of one argument or field in two releases. A value that both types allow must
+        also mean the same to both.
         """
         ours, theirs = other.lacks(self), self.lacks(other)
         shared = {*map(kind_of, self.labels)} & {*map(kind_of, other.labels)}
@@ -183,11 +191,11 @@ def _has_tags(part: Part, seen: set[Part]) -> bool:
 
 
 class Tree:
-    """The argument trees of a schema's commands and tasks, or of its queries. It is shared and read-only.
+    """Describes the nested arguments of a schema's commands and tasks, or of its queries.
 
-    `calls` has the calls by name, `parts` the arguments, fields and items by path, and `records`
-    all calls and classes. Building a tree raises `LookupError` if the schema names a class that it
-    lacks, and `ConfigError` if it has too many parts.
+    A tree is shared and read-only. `calls` has the calls by name, `parts` the arguments, fields and items by
+    path, and `records` all calls and classes. Building a tree raises `LookupError` if the schema names a
+    class that it lacks, and `ConfigError` if it has too many parts.
     """
 
     def __init__(
@@ -233,7 +241,7 @@ class Tree:
         return records, parts
 
     def __eq__(self, other: object) -> bool:
-        """Return True if both accept the same bytes, whatever their classes are called."""
+        """Return True if both trees accept the same encoded calls, whatever their classes are called."""
         return self is other or (isinstance(other, Tree) and self._encoding == other._encoding)
 
     def __hash__(self) -> int:
@@ -348,10 +356,13 @@ class Pairs:
                 self._add_records(part.records, theirs[name].records)
 
     def narrowed_parts(self) -> dict[Part, Part]:
-        """Return each argument or field that the second tree narrows, mapped to its narrower counterpart."""
+        """Return the arguments and fields whose type allows fewer values in the second schema.
+
+        The result maps each node of the first tree to its counterpart in the second.
+        """
         return {old: new for old, new in self.parts if old.is_narrowed_by(new)}
 
     def new_fields(self) -> Iterator[Part]:
-        """Yield the fields that only the second tree has, in records that both have."""
+        """Yield the arguments and fields that the second schema adds to calls and classes that both have."""
         for one, other in self.records:
             yield from (part for name, part in other.fields.items() if name not in one.fields)

@@ -64,7 +64,7 @@ class TooDeep(Exception):
 
 
 class _Position:
-    """The types that a call allows at one position, as far as they affect the cost of decoding."""
+    """The types that one place in a call's arguments allows, as far as they affect the cost of decoding."""
 
     def __init__(self, parts: frozenset[Part]) -> None:
         self._parts: Final = parts
@@ -83,12 +83,15 @@ class _Position:
 
     @cached_property
     def items(self) -> dict[str, "_Position"]:
-        """The `_Position` of the keys, values and items of the containers that may occur here."""
+        """The allowed types of the keys, values and items of the containers that may occur at this place."""
         return _merged(pair for part in self._parts for pair in part.items.items())
 
     @cached_property
     def layouts(self) -> dict[bool, list[tuple[bytes, "_Fields"]]]:
-        """The tag bytes and fields of the records allowed here: maps under True, arrays under False."""
+        """The classes allowed at this place, each as the bytes that identify it and the types of its fields.
+
+        Classes that are encoded as maps are under the key True, and those encoded as arrays under False.
+        """
         found: dict[bool, list[tuple[bytes, _Fields]]] = {}
         for is_map in False, True:
             records = [it for it in self._records if it.layout.is_array != is_map]
@@ -100,7 +103,7 @@ class _Position:
 
 
 class _Fields:
-    """The `_Position` of each field of some records, by the field's UTF-8 name or its array index."""
+    """The allowed types of each field of some classes, by the field's UTF-8 name or its array index."""
 
     def __init__(self, records: list[RecordNode]) -> None:
         self.width: Final = max(len(record.fields) for record in records)
@@ -142,7 +145,10 @@ def _position_of_call(record: RecordNode) -> _Position:
 
 
 def has_searched_text(parts: Iterable[Part]) -> bool:
-    """Return True if a part has a regular expression whose matching time may be quadratic."""
+    """Return True if one of these arguments or fields must match a regex that has no leading ``^``.
+
+    The time to search for such a pattern may be quadratic in the length of the text.
+    """
     return _Position(frozenset(parts)).is_searched
 
 
@@ -160,10 +166,11 @@ def count_values(call: bytes, record: RecordNode | None, limit: int) -> int:
 
 
 class _Scan:
-    """One counting pass over an encoded call. A container's length is charged before its items are read.
+    """One pass over an encoded call, which subtracts the cost of each value from the allowance `left`.
 
-    A Python call for each token would cost more than decoding does. So the loops step over short tokens
-    themselves, with `_Position.plain_sizes`.
+    A container's length is subtracted before its items are read. A Python call for each MessagePack token
+    would cost more than decoding does. So the loops step over short tokens themselves, with
+    `_Position.plain_sizes`.
     """
 
     def __init__(self, call: bytes, limit: int) -> None:
@@ -171,7 +178,7 @@ class _Scan:
         self.left = limit
 
     def value(self, at: int, position: _Position, depth: int) -> int:
-        """Charge the cost of the value at an offset, and return the offset after the value."""
+        """Subtract the cost of the value at offset ``at`` from `left`, and return the offset after it."""
         call = self._call
         first = call[at]
         if 0x80 <= first < 0xA0:
@@ -317,7 +324,11 @@ def _count_collisions(keys: list[bytes], are_pairs: bool) -> int:
 
 
 def _hashed_like(value: Any) -> Any:
-    """Return a plain value that hashes as a key will once it is a UUID, decimal, tuple or record."""
+    """Return a plain value with the hash that a set item or dict key will have once it is fully decoded.
+
+    The decoded key may be a UUID, a decimal, a tuple or a class with fields. The caller counts hash
+    collisions, which make a set or dict slow to build.
+    """
     cls: Any = value.__class__
     if cls is list:
         return tuple(map(_hashed_like, value))

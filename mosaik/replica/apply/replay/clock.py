@@ -28,9 +28,9 @@ _STARTS_PER_CHECKPOINT: Final = 1000
 
 
 class LeaderClock:
-    """Measures a `StateMachine`'s timers while this node leads in one term, and proposes their commands.
+    """Runs a `StateMachine`'s timers during one term as the leader, and proposes their commands when due.
 
-    It also proposes the checkpoints that tell later leaders how much time has passed.
+    It also proposes checkpoints: commands that tell later leaders how much time has passed.
 
     The node must have applied all entries of earlier terms, so that it continues from their last checkpoint.
     """
@@ -54,7 +54,10 @@ class LeaderClock:
         self._timers.on_change = None
 
     def poll(self, applied: int) -> float:
-        """Propose the commands and the checkpoint that are due. Return the loop time of the next poll."""
+        """Propose the commands of the timers that are due, and return the loop time of the next poll.
+
+        From time to time, also propose a checkpoint, which records the elapsed time for later leaders.
+        """
         now = self._loop.time()
         if not self._deadlines and not self._unstarted:
             self._checkpointed_at = now

@@ -2,10 +2,10 @@
 
 Theory of operation
 -------------------
-The *version in force* is a function of the log. The ``BOOTSTRAPPED`` entry records the first one, and
-a ``VERSION`` entry raises it. Both hold a `MachineSpec`, and a snapshot's metadata holds the newest
-spec. A log without a spec is at version 1. Neither entry is a command, so a cluster that holds
-nothing else can still be merged into another.
+The *version in force* is the version of the state machine that the whole group currently uses. It is a
+function of the log. The ``BOOTSTRAPPED`` entry records the first one, and a ``VERSION`` entry raises it. Both
+hold a `MachineSpec`, and a snapshot's metadata holds the newest spec. A log without a spec is at version 1.
+Neither entry is a command, so a cluster that holds nothing else can still be merged into another.
 
 A `MachineSpec`, or *spec*, describes the state machine: its version, its schema and its default
 values. A spec takes effect when its log entry is *applied*, so a truncation of the log never undoes

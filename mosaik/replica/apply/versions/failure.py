@@ -1,4 +1,4 @@
-"""Why a new version or schema did not come into force, and how the other members learn of that."""
+"""Why the upgrade to a new machine version or schema failed, and how the other members learn of that."""
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Self

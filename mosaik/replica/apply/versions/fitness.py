@@ -1,4 +1,6 @@
-"""Rates how well this node's code suits the schema in force and the data, to choose a suitable leader.
+"""Rates how well this node's release of the application suits the group's schema and stored data.
+
+The rating, a `Fit`, helps to choose a suitable leader during a rolling upgrade.
 
 Theory of operation
 -------------------
@@ -62,7 +64,10 @@ class Fitness:
 
     @property
     def own(self) -> Fit:
-        """The `Fit` of this node's code. Rows that have not been searched yet count as readable."""
+        """How well this node's code suits the active schema and the stored rows.
+
+        Rows that have not been checked yet count as readable.
+        """
         return Fit.UNREADABLE if self.misfit else self._by_schema
 
     def better_voters(self) -> list[bytes]:
@@ -72,21 +77,24 @@ class Fitness:
         return [bond.remote for bond in self._voters() if bond.peer_fit < own]
 
     def is_replaceable(self) -> bool:
-        """Return True if some connected voter could lead, and would not transfer the leadership back."""
+        """Return True if some connected voter runs code that could replace this node's as the leader.
+
+        A voter with less suitable code would only transfer the leadership back.
+        """
         return bool(self.replacements())
 
     def replacements(self) -> list[Bond]:
         """Return the connections to voters whose code suits the schema well enough to replace this leader.
 
-        A pinned leader may have been chosen because a call needs its code, so a replacement for it
-        must have at least as good a `Fit`.
+        A pinned leader, to which the leadership was moved on purpose, may have been chosen because a call
+        needs its code. So a replacement for it must have at least as good a `Fit`.
         """
         is_pinned = self._port.core is not None and self._port.core.is_pinned
         worst = self.own if is_pinned else max(self.own, Fit.NEEDS_ADDITION)
         return [bond for bond in self._voters() if bond.peer_fit <= worst]
 
     def is_mixed(self) -> bool:
-        """Return True if some connected peer's code has a different `Fit` than this node's code."""
+        """Return True if some connected peer's code suits the schema better or worse than this node's."""
         own = self.own
         return any(bond.peer_fit is not own for bond in self._port.bonds)
 
@@ -96,9 +104,10 @@ class Fitness:
         return [bond for voter in voters if (bond := self._port.bonds.get(voter.peer)) is not None]
 
     def poll(self) -> None:
-        """Announce this node's `Fit`. At the leader, also consider transferring the leadership.
+        """Tell the peers how well this node's code suits the schema, and consider giving up leadership.
 
-        A transfer is considered if a voter has more suitable code or a more recent applied state.
+        The leader considers a transfer if a voter has more suitable code, or if its own state lags behind its
+        log.
         """
         self.announce()
         view = self._port.view
@@ -110,7 +119,10 @@ class Fitness:
             self._port.on_outranked()
 
     def announce(self) -> None:
-        """Rate this node's code against the applied state, and tell peers if its `Fit` or lag changed."""
+        """Tell the peers, if it has changed, how well this node's code suits the schema and the data.
+
+        The same message says whether this node's state lags behind its log.
+        """
         self._follow_state()
         is_unchecked = self._search is not None and self._searched is None
         announced = Fit.UNREADABLE if is_unchecked else self.own
@@ -121,7 +133,10 @@ class Fitness:
                 bond.send(CodeFit(announced, is_behind))
 
     def on_read_failed(self, misfit: str) -> None:
-        """Note that a command met a stored value which this code cannot read, before the search found it."""
+        """Note that a command met a stored value that this node's code cannot read.
+
+        ``misfit`` describes the value. The background search for such values may not have found it yet.
+        """
         self._follow_state()
         self.misfit = self.misfit or misfit
         self._port.wake()
@@ -182,7 +197,10 @@ class Fitness:
         self.poll()
 
     def stop(self) -> None:
-        """End the search for unreadable rows, and release its rows. The next `poll` rates the code again."""
+        """Stop the background search for rows that this node's code cannot read, and free its memory.
+
+        The next `poll` rates the code again.
+        """
         if self._timer is not None:
             self._timer.cancel()
         self._spec = self._search = self._searched = self._timer = None

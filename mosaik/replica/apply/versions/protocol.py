@@ -45,15 +45,15 @@ class GroupProtocol:
         return self._applier.protocol >= self._own
 
     def to_record(self) -> int:
-        """Return the protocol version to store in the next machine spec.
+        """Return the protocol version that the leader should record in the log next.
 
-        The caller must check that every member is connected, because only connected members are
-        consulted.
+        That is the newest version that all members speak, but never less than the recorded one. The caller
+        must check that every member is connected, because only connected members are consulted.
         """
         return max(self._applier.protocol, self.common_to(self._member_bonds()))
 
     def common_to(self, bonds: Iterable[Bond]) -> int:
-        """Return the newest version that this node and the peers of these bonds speak."""
+        """Return the newest protocol version that this node and the peers on these connections speak."""
         return min((bond.protocol_version for bond in bonds), default=self._own)
 
     def _member_bonds(self) -> list[Bond]:

@@ -1,6 +1,7 @@
-"""The hash index of the idempotency keys, which suggests the numbers that a key may have in the table.
+"""The hash index over the idempotency keys, which finds a key's possible positions in the `KeyTable`.
 
-The index is local to a replica. The table confirms every suggestion, so the index decides nothing.
+A key's position is called its *number*. The index is local to a replica. The table confirms every suggestion,
+so the index decides nothing.
 
 A key belongs to one of `BUCKETS` byte strings. Each has entries of eight bytes, from the oldest to the
 newest: a tag from the key's hash, and the low bits of the key's number. A secret salt keeps callers from
@@ -26,7 +27,7 @@ _SWEPT_AT_ONCE: Final = 64
 
 
 class BucketRow(Struct, array_like=True, tag=12, gc=False):
-    """One bucket of the key index, as a checkpoint stores it."""
+    """One bucket of the hash index over the idempotency keys, as it is saved for a fast restart."""
 
     number: int
     entries: bytes
@@ -38,11 +39,11 @@ def new_salt() -> int:
 
 
 class KeyIndex:
-    """Maps each idempotency key to the numbers that it may have in one `KeyTable`.
+    """A hash index from an idempotency key to the positions (numbers) that it may have in a `KeyTable`.
 
-    In the methods, ``stop`` is the number that the table's next key will get. ``expired_pages`` is
-    how many pages of keys have expired so far. It sets the bucket at which `sweep` continues, so
-    that the sweep reaches every bucket despite restarts.
+    In the methods, ``stop`` is the number that the table's next key will get. ``expired_pages`` is how many
+    pages of keys have expired so far. It sets the bucket at which `sweep` continues to remove expired keys,
+    so that every bucket is reached despite restarts.
     """
 
     def __init__(self, salt: int = 0, expired_pages: int = 0) -> None:
@@ -69,7 +70,7 @@ class KeyIndex:
         self._buckets[at] = self._buckets.get(at, b"") + entry
 
     def suggest(self, key: bytes, stop: int) -> list[int]:
-        """Return the numbers that ``key`` may have, the newest first.
+        """Return the positions in the key table at which ``key`` may be, the newest first.
 
         Some may be wrong, but none is missing.
         """
@@ -87,7 +88,10 @@ class KeyIndex:
         return numbers
 
     def want_sweep(self, pages: int) -> None:
-        """Make one call of `sweep` due for each of the ``pages`` pages of keys that have expired."""
+        """Note that ``pages`` pages of keys have expired, so that `sweep` removes them from the index.
+
+        Each page makes one more call of `sweep` due.
+        """
         self.unswept = min(BUCKETS, self.unswept + pages * _SWEPT_AT_ONCE)
 
     def sweep(self, first: int, stop: int) -> None:
@@ -111,7 +115,10 @@ class KeyIndex:
 
 
 def _number_at(bucket: bytes, offset: int, stop: int) -> int:
-    """Return the full key number of the bucket's entry at ``offset``, which stores only the low bits."""
+    """Return the key's position in the table for the index entry at ``offset`` in ``bucket``.
+
+    The entry stores only the low 32 bits. The others follow from ``stop``, the position of the next key.
+    """
     low: int = _ENTRY.unpack_from(bucket, offset)[1]
     return stop - 1 - ((stop - 1 - low) & NUMBER_MASK)
 

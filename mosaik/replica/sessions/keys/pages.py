@@ -1,4 +1,4 @@
-"""The immutable pages of the key table, and where they are kept."""
+"""The immutable pages that hold idempotency keys and their commands' results, in memory or in a file."""
 
 from contextlib import suppress
 from typing import Final, TypeVar
@@ -41,10 +41,10 @@ class PageStore:
 
 
 class PageRow(Struct, array_like=True, gc=False):
-    """One page of the key table, as a snapshot stores it.
+    """One page of idempotency keys or of their results, as a snapshot stores it.
 
-    In a checkpoint, ``is_extent`` may be set. ``data`` then says where the page is in the page
-    file.
+    A checkpoint, which is a local snapshot for a fast restart, may set ``is_extent``. ``data`` then says
+    where the page is in the page file, instead of holding its bytes.
     """
 
     first: int
@@ -58,13 +58,13 @@ _Row = TypeVar("_Row", bound=PageRow)
 
 
 class Page:
-    """The key entries or the results of the keys with the numbers from ``first`` to before ``stop``.
+    """An immutable block of consecutive idempotency keys, or of their commands' results.
 
-    Tables, snapshots being written and checkpoints share a page. Its space in the file is freed
-    when the last reference to it is gone.
+    It covers the table's positions from ``first`` to before ``stop``. Tables, snapshots being written and
+    checkpoints share a page. Its space in the file is freed when the last reference to it is gone.
 
     Attributes:
-        last_ms: The log time of its newest key.
+        last_ms: The timestamp of the log entry with its newest key.
         file: The file that holds it, or None if it is in memory.
         size: The bytes that it takes there.
     """
@@ -72,7 +72,10 @@ class Page:
     __slots__ = ("_data", "file", "first", "last_ms", "size", "stop")
 
     def __init__(self, row: PageRow, file: PageFile | None) -> None:
-        """Write the row's data to ``file`` if possible, or adopt the part of ``file`` that the row names."""
+        """Create a page from a row, and store its data in ``file`` if possible, or else in memory.
+
+        If the row only names a location in ``file`` (``is_extent``), use the data that is already there.
+        """
         self.first: Final = row.first
         self.stop: Final = row.stop
         self.last_ms: Final = row.last_ms
@@ -94,7 +97,11 @@ class Page:
         return self._data if self.file is None else self.file.read(self._data)
 
     def to_row(self, row_type: type[_Row], named: PageFile | None) -> _Row:
-        """Return the page as a row: with its bytes, or only its location if it is in the file ``named``."""
+        """Return the page as a row for a snapshot.
+
+        If the page is in the file ``named``, the row holds only its location there. Otherwise it holds the
+        bytes.
+        """
         is_extent = named is not None and self.file is named
         data = self._data if is_extent else self.read()
         return row_type(self.first, self.stop, self.last_ms, data, is_extent)

@@ -1,4 +1,4 @@
-"""`ResultBudget`: the room for the results of idempotency keys, which the groups of a node share.
+"""Divides among a node's groups the disk space for the results of commands with idempotency keys.
 
 Results may take a tenth of the volume that holds the data directory. Each snapshot has a copy of them, so
 with the default policy they fill up to four tenths while a snapshot is written. A group may use whatever the
@@ -36,7 +36,7 @@ class ResultBudget:
         self._used: Final[dict[PageStore, int]] = {}
 
     async def join(self, store: PageStore, data_dir: Path) -> None:
-        """Give a starting group its budget, before it loads any results."""
+        """Give a starting group its share of the disk space for results, before it loads any."""
         if not self._used:
             self._data_dir = data_dir
             self._measured_at = time.monotonic()

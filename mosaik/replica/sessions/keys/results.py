@@ -1,4 +1,7 @@
-"""The results of the keys' commands, compressed in pages. Each replica has its own budget for them."""
+"""The results of commands with idempotency keys, which are kept for retries in compressed pages.
+
+Each replica has its own budget of bytes for them. The newest results are *open*: they are in no page yet.
+"""
 
 from bisect import bisect_left, bisect_right
 from copy import copy
@@ -24,14 +27,13 @@ class ResultPageRow(PageRow, tag=11):
 
 
 class Results:
-    """The results of the commands with idempotency keys in one table, by the numbers of their keys.
+    """The results of the commands with idempotency keys, by the positions of those keys in the table.
 
     Attributes:
-        pages: The closed pages in ascending order. There may be gaps.
+        pages: The compressed pages in ascending order. There may be gaps.
         size: Their bytes.
-        open: The results of the newest keys, up to the number before ``stop``.
-        dropped_ms: The log time of the newest result that was dropped to stay within a budget, or
-            -1.
+        open: The results of the newest keys, which are in no page yet, up to the position before ``stop``.
+        dropped_ms: The timestamp of the newest result that was dropped to stay within a budget, or -1.
     """
 
     def __init__(self, store: PageStore) -> None:
@@ -53,7 +55,10 @@ class Results:
         return twin
 
     def get(self, number: int) -> bytes:
-        """Return a result, or no bytes if it is gone. Raise `UnreadablePage` if its page is corrupt."""
+        """Return the encoded result for the key at position ``number``, or ``b""`` if it was dropped.
+
+        Raise `UnreadablePage` if its page is corrupt.
+        """
         if number >= self.stop - len(self.open):
             return self.open[number - self.stop]
         at = bisect_right(self.pages, number, key=attrgetter("first")) - 1
@@ -62,7 +67,7 @@ class Results:
         return _decode(zstandard.decompress(page.read()))[number - page.first]
 
     def must_close_before(self, result: bytes) -> bool:
-        """Return True if the open results and this one do not fit one page."""
+        """Return True if ``result`` does not fit into one page with the results that are in no page yet."""
         return bool(self.open) and self._open_size + len(result) > RESULT_PAGE_BYTES
 
     @property
@@ -90,7 +95,7 @@ class Results:
 
     @property
     def exceeds_budget(self) -> bool:
-        """True if a page must be dropped to stay within a budget.
+        """True if the results take more memory or disk space than allowed, so a page must be dropped.
 
         The newest page stays, however large it is.
         """
@@ -98,7 +103,10 @@ class Results:
         return is_over and self._victim() < len(self.pages) - 1
 
     def fit_budgets(self) -> None:
-        """Drop the oldest pages until the budgets are met, but only a limited number of pages per call."""
+        """Drop the oldest pages until the results fit the memory and disk space that they may take.
+
+        One call drops only a limited number of pages.
+        """
         for _ in range(_DROPPED_AT_ONCE):
             if not self.exceeds_budget:
                 return
@@ -112,7 +120,7 @@ class Results:
         return next(at for at, page in enumerate(self.pages) if page.file is None)
 
     def expire(self, oldest: int) -> None:
-        """Drop the pages that have only results from before this log time."""
+        """Drop the pages whose results are all older than the timestamp ``oldest``, in milliseconds."""
         count = bisect_left(self.pages, oldest, key=attrgetter("last_ms"))
         if count == len(self.pages):
             self._drop_pages()

@@ -1,4 +1,7 @@
-"""The replicated counts that limit the keys of a scope, of a credential and of the group.
+"""Counts idempotency keys, to limit how many one scope, one credential and the whole group may have.
+
+A *scope* is a namespace for keys, which the application may choose. The counts are replicated, and the
+*period* is the time for which a key is remembered.
 
 Theory of operation
 -------------------
@@ -38,21 +41,22 @@ class Limit(Enum):
     TABLE = (1, 1)
 
     def of(self, count: int) -> int:
-        """Return this share of ``count`` keys, rounded up."""
+        """Return how many keys this limit allows if ``max_idempotency_keys`` is ``count``, rounded up."""
         numerator, denominator = self.value
         return -(-count * numerator // denominator)
 
     def describe(self, count: int) -> str:
-        """Say how this limit follows from the setting, whose value is ``count``."""
+        """Describe this limit for an error's message, as in "30% of max_idempotency_keys = 1,000"."""
         numerator, denominator = self.value
         share = "" if self is Limit.TABLE else f"{numerator / denominator:.0%} of "
         return f"{share}max_idempotency_keys = {count:,}"
 
 
 class Slice(Struct, array_like=True, gc=False):
-    """The counts of the keys first used from log time ``first_ms`` to ``last_ms``. Only the newest changes.
+    """The counts of the idempotency keys that were first used between ``first_ms`` and ``last_ms``.
 
-    In a group that was converted from an earlier format, ``keys`` includes some that count against no share.
+    Only the newest slice changes. In a group that was converted from an earlier format, the total ``keys``
+    includes some that are counted for no scope or credential.
     """
 
     first_ms: int
@@ -82,7 +86,7 @@ class Fullest(NamedTuple):
 class Shares:
     """Counts one table's idempotency keys by scope and by credential, to enforce each `Limit`.
 
-    In the methods, ``oldest`` is the log time before which keys have expired.
+    In the methods, ``oldest`` is the timestamp before which keys have expired.
     """
 
     def __init__(self, slices: list[Slice]) -> None:
@@ -101,7 +105,10 @@ class Shares:
         return sum(each.keys for each in self._live(oldest))
 
     def exceeded(self, caller: str, scope: bytes, oldest: int, limits: KeyLimits) -> Limit | None:
-        """Return the narrowest limit that another key would exceed, or None."""
+        """Return the limit that one more idempotency key would exceed, or None.
+
+        The scope's limit is checked first, then the credential's, and then the group's.
+        """
         most = limits.count
         if self._total < most // 4:  # That is less than any share.
             return None
@@ -113,7 +120,7 @@ class Shares:
         return Limit.TABLE if sum([each.keys for each in live]) >= most else None
 
     def add(self, caller: str, scope: bytes, time_ms: int, oldest: int, limits: KeyLimits) -> None:
-        """Count a key."""
+        """Count a new idempotency key for its scope, its caller's credential and the group."""
         slices = self.slices
         self.release(oldest)  # Or a replica that has not done so would continue an expired slice.
         if not slices or time_ms - slices[-1].first_ms > limits.period_ms // SLICES:

@@ -1,4 +1,8 @@
-"""`KeyTable`: the idempotency keys of a group, which recognize a command that another session has sent.
+"""`KeyTable`: a group's idempotency keys, by which it recognizes a command that is sent again.
+
+Unlike a sequence number, a key works even if the retry comes from another session. *Log time* is the
+timestamp in a log entry. A *checkpoint* is a local snapshot for a fast restart, and a *purge* erases deleted
+data.
 
 Theory of operation
 -------------------
@@ -53,10 +57,11 @@ _NEVER: Final = 1 << 64
 
 
 class FirstUse(NamedTuple):
-    """The first use of an idempotency key, decoded from its entry in a key page.
+    """The first use of an idempotency key, decoded from the table.
 
-    ``hashes`` is from `scoped_key`, and ``number`` is the key's position in the table. ``stand_in``
-    replaces the command's result once that is gone, and tells whether the command was rejected.
+    ``hashes`` has the hashes of the key and of its command (`scoped_key`), and ``number`` is the key's
+    position in the table. ``stand_in`` is a placeholder for the command's result once that is gone, and tells
+    whether the command was rejected.
     """
 
     hashes: bytes
@@ -78,7 +83,10 @@ class KeyUsage(NamedTuple):
 
 
 class _HeadRow(Struct, array_like=True, tag=8):
-    """The first row of a table. ``salt`` is 0 unless the buckets of the index follow."""
+    """The first row of the idempotency keys in a snapshot, with the table's counts and start position.
+
+    ``salt`` is 0 unless the buckets of the hash index follow.
+    """
 
     floor: int
     first: int
@@ -88,11 +96,11 @@ class _HeadRow(Struct, array_like=True, tag=8):
 
 
 class _KeyPageRow(PageRow, tag=10):
-    """The key entries of consecutive keys."""
+    """A page of consecutive idempotency keys in a snapshot, each with its hashes, time and log index."""
 
 
 class _TailRow(Struct, array_like=True, tag=9):
-    """The last row of a table: the key entries and the results that are in no page yet."""
+    """The last row of the idempotency keys in a snapshot: the keys and results that are in no page yet."""
 
     last_ms: int
     last_index: int
@@ -105,18 +113,21 @@ KeyRow = _HeadRow | _KeyPageRow | ResultPageRow | BucketRow | _TailRow
 
 
 def size_of_key_row(row: KeyRow) -> int:
-    """Return the approximate bytes of a row. A table's single head and tail rows count as empty."""
+    """Return the approximate bytes of one row of the key table in a snapshot.
+
+    The table's first and last rows count as empty.
+    """
     if isinstance(row, PageRow):
         return len(row.data)
     return len(row.entries) if isinstance(row, BucketRow) else 0
 
 
 class KeyTable:
-    """The idempotency keys as of one log entry.
+    """The idempotency keys that a group remembers, and their commands' results, as of one log entry.
 
     Attributes:
         last_index: The log index of the newest key, or 0 if the table holds none.
-        expires_after: `expire` has nothing to do up to this log time.
+        expires_after: `tidy` has no expired keys to free up to this timestamp, in milliseconds.
     """
 
     def __init__(
@@ -140,7 +151,9 @@ class KeyTable:
     # -- deciding: a function of the log alone ------------------------------------------------------
 
     def find(self, hashes: bytes, time_ms: int) -> FirstUse | None:
-        """Return the first use of a key with any command, or None if it is new. This changes nothing.
+        """Return the first use of an idempotency key, with whatever command, or None if the key is new.
+
+        A key that has expired by ``time_ms`` counts as new. This changes nothing.
 
         Raises:
             UnreadablePage: The file is corrupt, so the answer is unknown.
@@ -165,19 +178,19 @@ class KeyTable:
         caller: str = "",
         scope: bytes = NO_SCOPE,
     ) -> None:
-        """Remember a new key."""
+        """Remember a new idempotency key, and the encoded result of its command at log index ``index``."""
         self._shares.add(caller, scope, time_ms, self._oldest(time_ms), self.limits)
         self._append(FirstUse(hashes, time_ms, index, stand_in_for(result), self._stop), result)
 
     def change_limits(self, limits: KeyLimits, time_ms: int) -> None:
-        """Put the limits of a configuration entry in force."""
+        """Change how many keys are remembered and for how long. Keys that have expired stay expired."""
         if limits != self.limits:
             self._floor = self._oldest(time_ms)
             self.limits = limits
             self._schedule_expiry()
 
     def _oldest(self, time_ms: int) -> int:
-        """Return the log time of the oldest key that can still be in use."""
+        """Return the timestamp before which keys have expired, as of the timestamp ``time_ms``."""
         return max(self._floor, time_ms - self.limits.period_ms)
 
     def _read(self, number: int) -> FirstUse:
@@ -193,14 +206,15 @@ class KeyTable:
     # -- results, pages and counts for the status: no outcome depends on them -----------------------
 
     def result(self, use: FirstUse) -> bytes:
-        """Return the encoded result of a key's first use, or its stand-in.
+        """Return the encoded result of the command that first used a key.
 
-        A corrupt page raises `UnreadablePage`.
+        If that result was dropped, return a placeholder that tells whether the command was rejected. A
+        corrupt page raises `UnreadablePage`.
         """
         return self._results.get(use.number) or use.stand_in
 
     def purge(self) -> None:
-        """Drop all results. Their bytes stay in the file until that is rebuilt."""
+        """Drop all results, but keep the keys. The results' bytes stay in the file until it is rebuilt."""
         self._results.clear()
 
     def count(self, time_ms: int) -> int:
@@ -224,7 +238,7 @@ class KeyTable:
 
     @property
     def page_bytes(self) -> int:
-        """The bytes of all key entries and closed results, in memory or in the file."""
+        """The bytes of all keys and of the compressed pages of results, in memory or in the file."""
         return (self._stop - self._first) * _KEY_ENTRY.size + self._results.size
 
     def _append(self, use: FirstUse, result: bytes) -> None:
@@ -257,9 +271,9 @@ class KeyTable:
     # -- freeing what has expired -------------------------------------------------------------------
 
     def tidy(self, time_ms: int) -> bool:
-        """Free some expired keys and unused pages, as of log time ``time_ms``.
+        """Free a limited number of unused pages, and of keys that have expired by ``time_ms``.
 
-        Return True if more are left.
+        Return True if more are left, so that it should be called again.
         """
         garbage, index, results = self._store.garbage, self._index, self._results
         if time_ms > self.expires_after:
@@ -274,7 +288,7 @@ class KeyTable:
         return bool(garbage or index.unswept)
 
     def discard(self) -> None:
-        """Mark all pages as garbage, which `tidy` of the table that replaces this one frees gradually."""
+        """Give up all pages, because another table replaces this one. Its `tidy` frees them gradually."""
         self._store.garbage.extend(chain(self._pages, self._results.pages))
 
     def _expire(self, oldest: int) -> None:
@@ -305,7 +319,7 @@ class KeyTable:
     # -- snapshots and checkpoints ------------------------------------------------------------------
 
     def copy(self, store: PageStore | None = None) -> Self:
-        """Return a table that does not change with this one. ``store`` is for its new pages."""
+        """Return an independent copy of the table, which keeps any new pages in ``store``."""
         twin = copy(self)
         twin._store = store or self._store
         twin._shares = self._shares.copy()
@@ -316,11 +330,11 @@ class KeyTable:
         return twin
 
     def rows(self, pins: list[object] | None = None) -> Iterator[KeyRow]:
-        """Return the table as rows for a snapshot. Call it on a `copy`; any thread may then iterate the rows.
+        """Return the table as rows for a snapshot. Call it on a `copy`; any thread may then iterate.
 
-        Iterating reads one page at a time. With ``pins``, the rows are for a checkpoint, and only
-        name the pages that are in the file. The pages are added to ``pins``, and stay in the file
-        while that list refers to them.
+        Iterating reads one page at a time. With ``pins``, the rows are for a checkpoint (a local snapshot for
+        a fast restart), and hold only the location of each page that is in the file. The pages are added to
+        ``pins``, and stay in the file while that list refers to them.
         """
         if self._first == self._stop:
             return iter(())
@@ -338,10 +352,10 @@ class KeyTable:
         )
 
     def load(self, rows: Iterator[KeyRow], pins: list[object] | None = None) -> None:
-        """Fill an empty table with all `rows`, or raise `CodecError`.
+        """Fill an empty table with the ``rows`` of a snapshot, or raise `CodecError`.
 
-        The pages of a snapshot go to the file one at a time. With ``pins``, the rows are those of a
-        checkpoint, and the file is neither read nor written.
+        The snapshot's pages go to the file one at a time. With ``pins``, the rows are those of a checkpoint,
+        whose pages are already in the file, and the file is neither read nor written.
         """
         head = next(rows, None)
         if head is None:

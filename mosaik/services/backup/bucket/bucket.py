@@ -1,6 +1,7 @@
-"""`Bucket`: write, read, merge and delete the objects of a continuous backup.
+"""`Bucket`, which stores a continuous backup: *bases* (full backups) and *runs* (series of later entries).
 
-Every method streams, and compresses, encrypts and verifies off the event loop.
+A *chain* is the objects of one cluster under one encryption key. Every method streams, and compresses,
+encrypts and verifies off the event loop.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def open_bucket(url: str, keys: Keys = ()) -> Bucket:
 
 
 class Bucket:
-    """The bases and runs in a directory or an object store. The first key encrypts new chains.
+    """The objects of a continuous backup in a directory or an object store. The first key encrypts new ones.
 
     An outage or a missing object raises `SnapshotUnavailable`, a full store `StorageFull`, a missing key or
     a later format `StorageMismatch`, and an object that is not what its name says `CorruptEntry`.
@@ -78,7 +79,11 @@ class Bucket:
         return await self._parse(await self.watch.wait(self.store.names(prefix)))
 
     async def list_related(self, chain: Chain) -> builtins.list[BackupObject]:
-        """Return the objects of the chains that are related to ``chain``, whose cluster may be empty."""
+        """Return the objects that have ``chain``'s group id, its cluster id, or its group key and machine.
+
+        That includes the objects from before a change of the group's id. The cluster id in ``chain`` may be
+        empty.
+        """
         names = await self.watch.wait(self.lister.names(self.store))
         ids = [each for each in (chain.group, chain.family, chain.cluster) if each]
         return await self._parse(name for name in names if any(each in name for each in ids))
@@ -89,7 +94,7 @@ class Bucket:
         )
 
     def keys_of(self, chain: Chain) -> Keys:
-        """Return the one key that encrypts a chain, or none if it is not encrypted."""
+        """Return the one key that encrypts the objects of ``chain``, or no key if they are not encrypted."""
         return (require_key(self.keys, chain.key, "the backup", self.url),) if chain.key else ()
 
     # -- writing -----------------------------------------------------------------------------------
@@ -97,16 +102,17 @@ class Bucket:
     async def put_base(
         self, header: LogHeader, end_ms: int, frames: AsyncGenerator[bytes, None]
     ) -> BackupObject:
-        """Store the unencrypted backup ``frames`` of the one log ``header``, and close them.
+        """Store a full backup of one log as a base, and return the new object.
 
-        ``end_ms`` is the log time of the last entry. The log must start at its snapshot, if it has one.
+        ``frames`` yields the unencrypted backup, and is closed afterwards. ``header`` describes the log,
+        which must start at its snapshot if it has one. ``end_ms`` is the timestamp of the last entry.
         """
         base = _describe_base(header, end_ms, self.keys)
         await self._put(base, frames)
         return base
 
     async def put_run(self, header: RunHeader, entries: Sequence[Entry[Any]]) -> BackupObject:
-        """Store consecutive committed entries, at least one."""
+        """Store consecutive committed entries, at least one, as a run, and return the new object."""
         chain = Chain.of(header.group, header.cluster_id, self.keys)
         last = entries[-1]
         run = _describe_run(chain, entries[0], last.index, last.checksum, last.time_ms)
@@ -125,13 +131,13 @@ class Bucket:
     # -- reading -----------------------------------------------------------------------------------
 
     async def verify(self, stored: BackupObject) -> None:
-        """Read a whole object, and check that it is what its name says."""
+        """Read a whole object, and check that it holds the range of the log that its name states."""
         async with aclosing(self.read(stored)) as contents:
             async for _ in contents:
                 pass
 
     async def read(self, stored: BackupObject) -> AsyncGenerator[Content, None]:
-        """Yield the verified parts of an object.
+        """Yield the decoded and verified parts of an object, such as its header and batches of entries.
 
         The object is known to be complete only after its last part.
         """
@@ -157,7 +163,10 @@ class Bucket:
     async def read_path(
         self, path: Sequence[BackupObject]
     ) -> AsyncGenerator[tuple[BackupObject, Content], None]:
-        """Like `read` for each object of a `path_from`, but yield each entry only once."""
+        """Yield the parts of several objects that continue each other, each part together with its object.
+
+        ``path`` is a result of `path_from`. Where objects overlap, each entry is yielded only once.
+        """
         index, checksum = path[0].after, path[0].previous
         for stored in path:
             async with aclosing(self.read(stored)) as contents:
@@ -173,7 +182,7 @@ class Bucket:
     # -- replacing and deleting --------------------------------------------------------------------
 
     async def merge(self, runs: Iterable[BackupObject]) -> builtins.list[BackupObject]:
-        """Replace each contiguous stretch of a chain's runs by one run, and return the runs that remain.
+        """Combine each gapless series of runs into one run, and return the runs that exist afterwards.
 
         Each run is deleted only after its replacement has been read back. A single run is only verified.
         """
@@ -184,12 +193,15 @@ class Bucket:
         return remaining
 
     async def delete(self, objects: Iterable[BackupObject]) -> None:
-        """Delete objects. Bases go first, so that an interruption leaves no gap after one."""
+        """Delete objects of the backup.
+
+        Bases go first. An interruption would otherwise leave a base that lacks the entries which follow it.
+        """
         for each in sorted(objects, key=lambda each: (not each.is_base, each)):
             await self.watch.wait(self.store.delete(each.name))
 
     async def _rewrite(self, path: Sequence[BackupObject]) -> BackupObject:
-        """Store the entries of `read_path` as one run."""
+        """Copy the entries of several objects that continue each other into one new run, and return it."""
         headers = [await self.read_header(each) for each in path]
         offset_ms = largest_offset(each.clock_offset_ms for each in headers)
         # The other numbers never decrease along a log.
@@ -212,7 +224,7 @@ class Bucket:
         return run
 
     async def read_header(self, stored: BackupObject) -> RunHeader:
-        """Return the header of a run, or the same facts of a base."""
+        """Return what an object says about its log, such as the group and cluster ids, as a `RunHeader`."""
         async with aclosing(self.read(stored)) as contents:
             async for content in contents:
                 if header := run_header_of(content):
@@ -227,7 +239,7 @@ class Bucket:
         return head
 
     async def read_clock_offset(self, stored: BackupObject) -> int:
-        """Return the clock offset that an object shows, in milliseconds."""
+        """Return the milliseconds by which log timestamps led the wall clock when an object was written."""
         if stored.is_base:
             return (await self.read_origin(stored)).offset_at(stored.end_ms)
         return (await self.read_header(stored)).clock_offset_ms
@@ -235,7 +247,10 @@ class Bucket:
     async def _delete_contained(
         self, merged: BackupObject, runs: Sequence[BackupObject]
     ) -> builtins.list[BackupObject]:
-        """Read ``merged`` back, and delete the other runs whose last entry it holds. Return the rest."""
+        """Verify the run ``merged``, and delete those of ``runs`` that it replaces. Return the other ones.
+
+        A run counts as replaced if ``merged`` holds its last entry, with the same checksum.
+        """
         unseen = {(each.last, each.checksum) for each in runs}
         ends = sorted({each.last for each in runs})
         async with aclosing(self.read(merged)) as contents:
@@ -248,7 +263,10 @@ class Bucket:
 
 
 class ForkedBackup(CorruptEntry):
-    """An intact object does not continue the one before it, so two copies of a log have shipped."""
+    """The error for an intact object whose entries do not continue those of the object before it.
+
+    It means that two different copies of a log have written to the same backup.
+    """
 
     def __init__(self, index: int, stored: BackupObject, url: str) -> None:
         reason = (
@@ -260,7 +278,7 @@ class ForkedBackup(CorruptEntry):
 
 
 def run_header_of(content: Content) -> RunHeader | None:
-    """Return a run's header, or the same facts from a base's, or None for any other part of an object."""
+    """Return a decoded part of an object as a `RunHeader` if it is a log's header, and otherwise None."""
     if isinstance(content, LogHeader):
         state = content.hard_state
         group = content.identity.group
@@ -290,10 +308,10 @@ async def _only_entries(
 
 
 def _sources(stretch: Sequence[BackupObject]) -> list[BackupObject]:
-    """Return the runs from which to merge a sorted, contiguous stretch.
+    """Return the runs to read in order to merge a sorted, gapless series of runs into one.
 
-    A run that spans it all is from an earlier attempt, which may have failed its verification. So that
-    run is used only if the others no longer suffice.
+    A run that covers the whole series is from an earlier attempt, which may have failed its verification. So
+    that run is used only if the others no longer suffice.
     """
     whole = path_from(stretch[0], stretch)
     ends = (whole[0].after, whole[-1].last)
@@ -326,7 +344,7 @@ def _describe_run(
 
 
 class _NameCheck:
-    """Raises `CodecError` unless the parts of an object are what its name says."""
+    """Raises `CodecError` unless an object's contents are the range of the log that its name states."""
 
     def __init__(self, stored: BackupObject, keys: Keys) -> None:
         self._stored, self._keys = stored, keys

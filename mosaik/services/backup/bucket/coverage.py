@@ -1,4 +1,7 @@
-"""What can be restored from a chain, judged by the names of its objects alone. No I/O."""
+"""What a continuous backup can restore, judged by the names of its objects, which state their log ranges.
+
+An object is a *base* (a full backup) or a *run* (a series of later entries). This module does no I/O.
+"""
 
 from collections.abc import Iterable, Sequence
 from itertools import groupby, pairwise
@@ -19,7 +22,10 @@ class Span(NamedTuple):
 
 
 def path_from(first: BackupObject, objects: Sequence[BackupObject]) -> list[BackupObject]:
-    """Return ``first``, and the fewest of the sorted ``objects`` that continue it up to a gap or the end."""
+    """Return ``first`` and the fewest further objects that continue its log up to a gap or the end.
+
+    ``objects`` must be sorted.
+    """
     path, position = [first], 0
     while True:
         best = end = path[-1]
@@ -35,7 +41,7 @@ def path_from(first: BackupObject, objects: Sequence[BackupObject]) -> list[Back
 
 
 def stretches(runs: Iterable[BackupObject]) -> list[list[BackupObject]]:
-    """Sort runs into groups that have no gap."""
+    """Sort objects that hold ranges of log entries into groups, within which no entry is missing."""
     groups: list[list[BackupObject]] = []
     end = -1
     for run in sorted({*runs}):
@@ -47,13 +53,15 @@ def stretches(runs: Iterable[BackupObject]) -> list[list[BackupObject]]:
 
 
 class Coverage:
-    """The objects of one chain, and what follows from their names.
+    """The objects of one cluster's backup under one encryption key, and what can be restored from them.
+
+    A *base* is a full backup, and a *run* holds only log entries.
 
     Attributes:
         objects: All objects, sorted by their indices. So are ``bases`` and ``runs``.
         ranges: The spans in which every state can be restored, oldest first.
         gaps: The spans between those. If no base leads to ``newest``, the last gap ends there.
-        end: The last object of the last range. Its end is the recovery point.
+        end: The last object of the last range. Its end is the newest state that can be restored.
         newest: The object that reaches furthest, even if no base leads to it.
         checksums: The log's checksum at each index at which an object starts or ends.
         forks: The indices for which the names have different checksums.
@@ -80,6 +88,6 @@ class Coverage:
 
 
 def by_chain(objects: Iterable[BackupObject]) -> dict[Chain, Coverage]:
-    """Return the coverage of each chain in a listing."""
+    """Sort a backup's objects by group, cluster and encryption key, and return a `Coverage` for each set."""
     chains = groupby(sorted(objects), lambda each: each.chain)
     return {chain: Coverage(members) for chain, members in chains}

@@ -1,4 +1,4 @@
-"""`Lister`: one listing of a bucket for all the groups of a node that want one at the same time.
+"""`Lister`, which lets the groups of a node share one request for the names in their backup's bucket.
 
 A listing has the objects of every group, because obstore cannot ask for the start of a name. If each group
 made its own, the requests would grow with the square of their number.
@@ -23,14 +23,18 @@ class _Round:
 
 
 class Lister:
-    """Lists one location, one listing at a time."""
+    """Lists the objects at one backup URL. Callers that ask at the same time share one request."""
 
     def __init__(self) -> None:
         self._listing: Final = asyncio.Lock()
         self._next = _Round()
 
     async def names(self, store: SnapshotStore) -> list[str]:
-        """Return all names. If the caller that lists is cancelled, another lists with its own store."""
+        """Return the names of all objects, from a listing that began after this call.
+
+        One caller makes the request for all. If that caller is cancelled, another repeats it with its own
+        ``store``.
+        """
         joined = self._next
         async with self._listing:
             if joined.outcome is None:

@@ -1,4 +1,7 @@
-"""The names of a continuous backup's objects, which say what each one holds."""
+"""The names of a continuous backup's objects: *bases* (full backups) and *runs* (series of later entries).
+
+A name states which range of which log the object holds.
+"""
 
 import re
 from typing import Final, NamedTuple
@@ -21,7 +24,9 @@ _NAME: Final = re.compile(
 
 
 class Chain(NamedTuple):
-    """The objects that one cluster has shipped under one group id and one encryption key.
+    """The identity of one series of backup objects: those of one group, one cluster and one encryption key.
+
+    A cluster is one history of the group's log. A restore, for example, can start a new one.
 
     Attributes:
         group: The first 16 hex digits of the group id.
@@ -37,14 +42,15 @@ class Chain(NamedTuple):
 
     @classmethod
     def of(cls, group: bytes, cluster_id: bytes, keys: Keys) -> "Chain":
-        """Return the chain to which a member with these encryption keys writes."""
+        """Return the `Chain` for the objects that a member with these ids and encryption keys writes."""
         key = keys[0].id if keys else ""
         return cls(group[:8].hex(), group[-FAMILY_SIZE:].hex(), cluster_id[:8].hex(), key)
 
     def is_related(self, other: "Chain") -> bool:
-        """Return True if both are of one group, perhaps with a rebind between them.
+        """Return True if both chains belong to one group, even if the group's id has changed between them.
 
-        A rebind changes the group id. It keeps the cluster id, and for new parameters also the family.
+        An operator changes the id by a *rebind*, after changing the group's key or parameters. That keeps the
+        cluster id, and for new parameters also the ``family``.
         """
         return self.family == other.family or self.cluster == other.cluster
 
@@ -56,7 +62,9 @@ class Chain(NamedTuple):
 
 
 class BackupObject(NamedTuple):
-    """A base or a run, as its name describes it.
+    """One object of a continuous backup, a base or a run, as its name describes it.
+
+    *Log time* is the timestamp of an entry, in Unix milliseconds.
 
     Attributes:
         after: The index before its first entry. A base also holds the state at this index.
@@ -86,7 +94,7 @@ class BackupObject(NamedTuple):
 
     @property
     def start(self) -> Moment:
-        """The earliest state that a base holds."""
+        """The index and time of the earliest state that can be restored from this object, if it is a base."""
         return Moment(self.after, self.start_ms)
 
     @property
@@ -95,9 +103,9 @@ class BackupObject(NamedTuple):
 
 
 def parse_name(name: str, url: str = "") -> BackupObject | None:
-    """Return the object with this name, or None for a file of something else.
+    """Return the description of the object with this name, or None if the name is not a backup object's.
 
-    A newer format raises `StorageMismatch`: to ignore its objects would restore an older state.
+    A newer format raises `StorageMismatch`: ignoring its objects would restore an older state.
     """
     if (found := _FORMAT.match(name)) and int(found[1]) > CONTINUOUS_FORMAT:
         raise StorageMismatch(

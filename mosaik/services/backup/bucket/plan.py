@@ -1,7 +1,7 @@
-"""Choose the objects from which to restore a point, or refuse the point. No I/O.
+"""Chooses the objects of a continuous backup that a restore to a given time or log index needs. No I/O.
 
-A restore is exact or refused. It never chooses among clusters, since the latest may be a copy that was
-restored for a test. And it never ends before the point, as it would at a gap.
+That time or index is the *point*. A restore is exact or refused. It never chooses among clusters, since the
+latest may be a copy that was restored for a test. And it never ends before the point, as it would at a gap.
 """
 
 from collections.abc import Collection, Sequence
@@ -14,12 +14,15 @@ from mosaik.storage.backup.point import Moment, Point, format_point, format_time
 
 
 def _matches(stored: str, prefix: str) -> bool:
-    """Return True if ``prefix`` may begin the id of which a name has the first digits."""
+    """Return True if a user's ``prefix`` fits ``stored``, the shortened id in an object's name."""
     return stored.startswith(prefix.lower()[: len(stored)])
 
 
 def select_groups(objects: Sequence[BackupObject], prefixes: Sequence[str], url: str) -> list[str]:
-    """Return the groups that the prefixes of hex ids select, or all groups without any."""
+    """Return the ids of the backup's groups that begin with ``prefixes``, or of all if there are none.
+
+    Raise `NotRetained` if the backup is empty, and `ConfigError` if the choice is not clear.
+    """
     groups = sorted({each.chain.group for each in objects})
     if not groups:
         raise NotRetained(
@@ -57,7 +60,11 @@ def list_clusters(objects: Sequence[BackupObject], group: str) -> list[str]:
 def select_cluster(
     objects: Sequence[BackupObject], group: str, prefixes: Sequence[str]
 ) -> list[BackupObject]:
-    """Return the objects of the group's only cluster, or of the one that a prefix of a hex id selects."""
+    """Return a group's objects that belong to its only cluster, or to the one that ``prefixes`` selects.
+
+    A group has several clusters in a backup if it has been restored, for example. ``prefixes`` are the first
+    hex digits of cluster ids. Raise `ConfigError` unless exactly one cluster is selected.
+    """
     own = [each for each in objects if each.chain.group == group]
     clusters = {each.chain.cluster for each in own}
     chosen = {each for each in clusters if any(_matches(each, prefix) for prefix in prefixes)}
@@ -89,10 +96,11 @@ def _describe_ranges(chains: Sequence[Coverage]) -> str:
 def plan_path(
     objects: Sequence[BackupObject], point: Point | None, end: Moment, key_ids: Collection[str]
 ) -> list[BackupObject]:
-    """Return a base at or before ``point``, and the objects that continue it up to a gap or the end.
+    """Return a full backup from at or before ``point``, and the objects that follow it without a gap.
 
     ``objects`` are of one cluster, whose backup is known to reach ``end``. That is the point if none is
-    given. Among the chains that hold the point, one with a key in ``key_ids`` is preferred.
+    given. If the point is stored under several encryption keys, a key in ``key_ids`` is preferred. Raise
+    `NotRetained` if the point cannot be restored.
     """
     chains = [*by_chain(objects).values()]
     wanted = end.index if point is None else point
@@ -110,13 +118,16 @@ def plan_path(
 
 
 def cut_after(path: Sequence[BackupObject], point: Point) -> list[BackupObject]:
-    """Return as much of a path as is needed for the state at ``point``."""
+    """Return the leading objects of ``path`` that are needed to restore the state at ``point``."""
     needed = sum(not each.end.is_after(point) and each.last != point for each in path)
     return [*path[: needed + 1]]
 
 
 def _reaches(last: Moment, point: Point, end: Moment) -> bool:
-    """Return True if the entries up to ``last`` have all that ``point`` includes."""
+    """Return True if a log that ends at ``last`` has every entry up to the time or index ``point``.
+
+    ``end`` is the end of the whole backup.
+    """
     if isinstance(point, int):
         return point <= last.index
     # An entry in a gap may have the same log time as the one before the gap.

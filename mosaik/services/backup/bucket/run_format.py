@@ -1,4 +1,4 @@
-"""The bytes of a run, before encryption.
+"""The format, before encryption, of a *run*: an object of a continuous backup that holds only log entries.
 
 ::
 
@@ -38,8 +38,8 @@ _MAX_FRAME: Final = MAX_ENTRY_SIZE + 4 * _FRAME_SIZE
 class RunHeader(msgspec.Struct, frozen=True, array_like=True):
     """The header of a run of entries in a backup: which log it is from, and what else a restore needs.
 
-    The generations of the group key below ``key_floor`` are retired. ``log_format`` is the same number as
-    in `HardState`. `mosaik.storage.backup.clock_offset` explains ``clock_offset_ms``.
+    Group keys whose generation number is below ``key_floor`` were retired by a key rotation. ``log_format``
+    is the same number as in `HardState`. `mosaik.storage.backup.clock_offset` explains ``clock_offset_ms``.
     """
 
     group: bytes
@@ -62,7 +62,10 @@ class RunEncoder:
         return _PREAMBLE + self._frame(_header_codec.encode(header))
 
     def entries(self, entries: Sequence[Entry[Any]]) -> bytes:
-        """Return the frames of consecutive entries. `Entries` keep their batches, and cost nothing each."""
+        """Return consecutive entries as compressed frames.
+
+        An `Entries` object is written in the batches that it already has, which needs no work per entry.
+        """
         if isinstance(entries, Entries):
             records = [batch.encoded for batch in entries.runs]
         else:
@@ -95,7 +98,7 @@ class RunDecoder:
         self._has_preamble = self._has_header = False
 
     def feed(self, block: bytes) -> Iterator[RunHeader | Entries[Any]]:
-        """Yield what the next bytes complete."""
+        """Take the next block of bytes, and yield the header and the entries that are complete with it."""
         unread = self._unread
         unread += block
         if not self._has_preamble and len(unread) >= len(_PREAMBLE):

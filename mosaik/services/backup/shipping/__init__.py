@@ -1,4 +1,4 @@
-"""The running side of a continuous backup. `mosaik.services.backup.bucket` has the stored side.
+"""Shipping: how running members upload their log to a continuous backup. `bucket` has the stored format.
 
 Theory of operation
 -------------------

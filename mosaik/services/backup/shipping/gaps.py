@@ -10,10 +10,10 @@ _REPORTED_MS: Final = 86_400_000
 
 
 class Gaps:
-    """The gaps in the successive listings of one chain.
+    """Finds the missing ranges of log entries in one cluster's backup, from successive lists of its objects.
 
-    A listing shows the gaps between its ranges. Only a comparison with earlier ones shows that the oldest
-    objects have vanished before their time, as when a bucket is emptied or a mount is lost.
+    One listing shows the gaps between its objects. Only a comparison with earlier listings shows that the
+    oldest objects have vanished before their time, as when a bucket is emptied or a mount is lost.
     """
 
     def __init__(self) -> None:

@@ -1,10 +1,11 @@
-"""Interim bases, which spare a restore of the newest state most of its replay. No I/O.
+"""Interim bases: temporary snapshots in a continuous backup, which let a restore replay less log. No I/O.
 
 Theory of operation
 -------------------
-An *interim* base holds a snapshot and no entries. It is shipped only once the runs have reached that
-snapshot, so it adds no point to the backup, and deleting it takes none away. It has the name and format of
-any base. So every release restores from it, and deletes it in a purge.
+A *base* is a full backup, and a *run* holds the entries that follow. An *interim* base holds a snapshot and
+no entries. It is shipped only once the runs have reached that snapshot, so it adds no point to the backup,
+and deleting it takes none away. It has the name and format of any base. So every release restores from it,
+and deletes it in a purge.
 
 But an expiry also takes it for any base, and deletes what precedes the base that it has chosen. If another
 member deleted that base at the same time, the points up to the next one would be lost. There is no lock, so
@@ -35,10 +36,12 @@ _BACKUP_RATIO: Final = 8
 def find_interim(
     listing: Listing, schedule: Schedule, log: LogFacts, known: Set[BackupObject]
 ) -> set[BackupObject]:
-    """Return the interim bases. ``known`` is the previous result.
+    """Return the backup's full copies (bases) that are only temporary. ``known`` is the previous result.
 
-    A base may also be empty because the group was idle. It is not interim if it is a day's base, or the first
-    after a gap or a purge. The log tells only of the latest purge. Before that, only ``known`` bases count.
+    An interim base holds a snapshot and no entries. But a lasting base may also lack entries, because the
+    group was idle. So a base is not interim if it is the regular one of its day, or the first after a gap or
+    after a purge of deleted data. The log tells only of the latest purge. Before that purge, only the
+    ``known`` bases count as interim.
     """
     clean = listing.clean_base(log.purge_index)
     starts = {span.first for span in listing.own.ranges}
@@ -61,7 +64,11 @@ def find_interim(
 def find_superseded(
     listing: Listing, schedule: Schedule, now_ms: int, interim: Set[BackupObject]
 ) -> list[BackupObject]:
-    """Return the ``interim`` bases that precede the newest base, and that no expiry can choose for long."""
+    """Return the ``interim`` bases that can be deleted, because the backup has a newer base.
+
+    Only those in the first half of the retention period are returned. Another member may soon rely on an
+    older one when it deletes expired objects.
+    """
     # This member's log time may be behind that of the others.
     latest_ms = max([now_ms, *(each.end_ms for each in listing.own.objects)])
     oldest_ms = latest_ms - 1000 * schedule.retention / 2
@@ -71,7 +78,7 @@ def find_superseded(
 def find_snapshot_to_ship(
     listing: Listing, schedule: Schedule, log: LogFacts
 ) -> SnapshotRef | None:
-    """Return the member's snapshot, if it is due as an interim base."""
+    """Return the member's newest snapshot, if it would save a restore enough replay to be worth uploading."""
     if (snapshot := log.snapshot) is None or not listing.own.bases:
         return None
     base, index = listing.own.bases[-1], snapshot.last_included.index

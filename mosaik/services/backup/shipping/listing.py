@@ -1,4 +1,7 @@
-"""`Listing`: what one member knows of its group's objects in the bucket. No I/O."""
+"""`Listing`: a member's list of its group's objects in the continuous backup. No I/O.
+
+A *chain* is the objects of one cluster under one group id and one encryption key.
+"""
 
 from collections.abc import Iterable, Set
 from typing import Final
@@ -10,13 +13,14 @@ from mosaik.services.backup.bucket.names import BackupObject, Chain
 class Listing:
     """An immutable list of a group's objects in the continuous backup.
 
-    The objects are classified from the view of the member that writes to ``chain``.
+    The objects are classified from the view of one member. ``chain`` has the group id, cluster id and
+    encryption key with which that member writes.
 
     Attributes:
         corrupt: The objects that have failed their verification. Nothing relies on them.
         own: The objects of ``chain`` that are not corrupt.
-        other_keys: This cluster's chains under other encryption keys.
-        foreign: The chains of other clusters and of other group ids. This member never deletes them.
+        other_keys: This cluster's objects under other encryption keys.
+        foreign: The objects of other clusters and of other group ids. This member never deletes them.
         other_clusters: The ids of the other clusters.
         other_groups: The other group ids, such as the group's id before a rebind.
         last_index: The highest index in this cluster's objects, under any key, or 0.
@@ -53,14 +57,15 @@ class Listing:
         return self.own.end.last if self.own.end is not None else 0
 
     def range_to_extend(self, pruned_index: int) -> Span | None:
-        """Return the oldest restorable range that a log continues, or None if it takes a new base.
+        """Return the oldest restorable range that a log can continue, if it begins after ``pruned_index``.
 
-        That is the newest range, unless the log can still fill a gap.
+        That is the newest range, unless the log can still fill a gap. Return None if the log continues no
+        range, so that a new full backup is needed.
         """
         return next((each for each in self.own.ranges if each.last.index >= pruned_index), None)
 
     def clean_base(self, index: int) -> BackupObject | None:
-        """Return the oldest base that replaces every object of its chain from before ``index``."""
+        """Return the oldest full backup that replaces all objects with data from before ``index``."""
         last = max((each.last for each in self.own.objects if each.after < index), default=0)
         return next(
             (each for each in self.own.bases if each.after >= index and each.last >= last), None
@@ -71,6 +76,6 @@ class Listing:
         return [it for it in self.objects if self.is_ours(it.chain) and it.after < index]
 
     def is_ours(self, chain: Chain) -> bool:
-        """Return True for a chain of this cluster and group id, under any encryption key."""
+        """Return True if ``chain`` has this member's cluster id and group id, whatever its encryption key."""
         # A copy of the disks that was rebound has this cluster's id, and may be running.
         return (chain.group, chain.cluster) == (self.chain.group, self.chain.cluster)

@@ -1,4 +1,4 @@
-"""The errors with which a backup keeps a group from starting without its history. No I/O."""
+"""The errors that stop a node from starting if its continuous backup has data that its log lacks. No I/O."""
 
 from collections.abc import Sequence
 from shlex import quote
@@ -10,7 +10,10 @@ from mosaik.services.backup.bucket.names import BackupObject, Chain
 
 
 def refuse_bootstrap(url: str, related: Sequence[BackupObject]) -> UnexpectedStore | None:
-    """Return the refusal of an empty log, if the group has any objects."""
+    """Return the error that stops a node from creating the group empty, if the backup has objects of it.
+
+    ``related`` are those objects. Return None if there are none.
+    """
     if not related:
         return None
     clusters = sorted({each.chain.cluster[:10] for each in related})
@@ -27,9 +30,10 @@ def refuse_bootstrap(url: str, related: Sequence[BackupObject]) -> UnexpectedSto
 def refuse_shorter_log(
     url: str, related: Sequence[BackupObject], chain: Chain, last_index: int
 ) -> UnexpectedStore | None:
-    """Return the refusal of a sole voter's log, if its cluster has shipped more under any encryption key.
+    """Return the error that stops a group's only voter if its log ends before its backup does, or None.
 
-    Only committed entries are shipped, and none is committed without the sole voter.
+    Only committed entries are backed up, and none is committed without the only voter. So its store has
+    probably been rolled back. The cluster's objects under every encryption key are compared.
     """
     own = [each for each in related if each.chain._replace(key=chain.key) == chain]
     newest = max(own, key=lambda each: each.last, default=None)
@@ -49,9 +53,10 @@ def refuse_shorter_log(
 
 
 def _describe_later_cluster(related: Sequence[BackupObject], own: BackupObject) -> str:
-    """Return advice if another cluster's backup ends after ``own``, or else ``""``.
+    """Return advice for an error message if another cluster's backup ends after ``own``, or else ``""``.
 
-    The names do not tell a successor from a copy for a test, so the operator has to choose.
+    The objects' names do not tell whether that cluster has replaced this one or is a copy for a test, so the
+    operator has to choose.
     """
     latest = max(related, key=lambda each: each.end_ms)
     if latest.chain.cluster == own.chain.cluster or latest.end_ms <= own.end_ms:

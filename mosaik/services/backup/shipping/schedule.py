@@ -1,4 +1,7 @@
-"""The timings of a continuous backup, and the decision which upkeep is due. No I/O."""
+"""When a continuous backup uploads a *base* (full backup), merges *runs* (entries) and deletes objects.
+
+This module does no I/O.
+"""
 
 from bisect import bisect_right
 from collections import defaultdict
@@ -18,7 +21,15 @@ _MAX_BASE_PERIODS: Final = 4
 
 
 class Schedule(NamedTuple):
-    """The seconds between two runs, listings, merges and bases, and for which a point stays restorable."""
+    """The timings of a continuous backup, in seconds.
+
+    Attributes:
+        interval: Between two uploads of new entries.
+        listing: Between two listings of the backup's objects.
+        merge: The period whose uploads are combined into one object.
+        base: Between two full backups.
+        retention: For how long an earlier state stays restorable.
+    """
 
     interval: float
     listing: float
@@ -46,16 +57,17 @@ def until_next_tick(now: float, period: float) -> float:
 
 
 class LogFacts(NamedTuple):
-    """The facts about the log from which, with the backup's listing, the next uploads are planned.
+    """The facts about a member's log that are needed to plan the next uploads to the backup.
 
     Attributes:
-        now_ms: The log time.
+        now_ms: The current time on the clock that timestamps the entries.
         applied: The index of the last applied entry.
         entry_size: The mean bytes of an entry, as far as this member has seen.
         snapshot: This member's newest snapshot.
-        purge_index: The index of the latest purge, or 0.
+        purge_index: The index of the latest purge of deleted data, or 0.
         erase_index: The index of the latest purge that includes the backups, or 0.
-        plain_interval: The bytes of log between two snapshots if the log had no weight, or 0 if it has none.
+        plain_interval: The bytes of log between two snapshots if the cost of replaying entries did not make
+            snapshots more frequent, or 0 if it does not.
     """
 
     now_ms: int
@@ -68,16 +80,17 @@ class LogFacts(NamedTuple):
 
 
 class Expiry(NamedTuple):
-    """The objects to delete once ``base`` has been read back."""
+    """Expired objects to delete, once the full backup ``base`` that replaces them has been verified."""
 
     base: BackupObject
     objects: list[BackupObject]
 
 
 def is_period_over(base: BackupObject, end: Moment, schedule: Schedule, log: LogFacts) -> bool:
-    """Return True if it is time at ``end`` for the lasting base that follows ``base``.
+    """Return True if, at the log position ``end``, the next regular full backup after ``base`` is due.
 
-    A log's weight makes snapshots more frequent. A lasting base for each would double the bucket.
+    A log that is slow to replay gets snapshots more often. A lasting full backup of each would double the
+    size of the backup. So while such a log has grown little, the period is several times as long.
     """
     has_grown = (end.index - base.after) * log.entry_size >= log.plain_interval
     periods = 1 if has_grown else _MAX_BASE_PERIODS
@@ -87,7 +100,11 @@ def is_period_over(base: BackupObject, end: Moment, schedule: Schedule, log: Log
 def is_base_due(
     listing: Listing, schedule: Schedule, log: LogFacts, interim: Set[BackupObject] = frozenset()
 ) -> bool:
-    """Return True if a chain that has a base should get a lasting one with the member's newer snapshot."""
+    """Return True if the backup should get a further full backup, from the member's newer snapshot.
+
+    One is due after a purge of deleted data, once its period is over, or once a restore would replay too much
+    log. ``interim`` are the temporary full backups, which do not count for the last two.
+    """
     if log.snapshot is None or not listing.own.bases:
         return False
     newest, index = listing.own.bases[-1], log.snapshot.last_included.index
@@ -104,7 +121,10 @@ def is_base_due(
 
 
 def find_expired(listing: Listing, schedule: Schedule, log: LogFacts) -> Expiry | None:
-    """Return what precedes the newest base from before the retention, or the first after a purge.
+    """Return the objects that have expired, and the full backup that replaces them, or None.
+
+    That base is the newest one from before the retention period. After a purge of deleted data that includes
+    the backups, the first base after the purge replaces the older objects too.
 
     Only a base makes older objects expire, and never their age alone. So a wrong clock can shorten the
     restorable range, but the newest base and all that follows it stay.
@@ -138,10 +158,11 @@ def find_merges(
     merged: Set[BackupObject],
     interim: Set[BackupObject] = frozenset(),
 ) -> list[list[BackupObject]]:
-    """Return the runs of each finished period that has several, or one that is ``unread``.
+    """Return the lists of runs (objects with entries) to combine: one list for each finished period.
 
-    Each base that is not ``interim`` divides its period, so that the runs before it can expire. A gap leaves
-    a period with several runs that are ``merged`` already.
+    A period is included if it has several runs, or a run that is ``unread``, which means not verified yet.
+    Each base that is not ``interim`` divides its period, so that the runs before it can expire. A period with
+    a gap keeps several runs, and is left out once they have all been ``merged``.
     """
     period_ms = 1000 * schedule.merge
     starts = [each.after for each in listing.own.bases if each not in interim]

@@ -1,4 +1,4 @@
-"""The reports and the problems that follow from a listing. No I/O."""
+"""Derives the status reports and the problems of a continuous backup from the list of its objects. No I/O."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -25,7 +25,7 @@ _MAX_LISTED: Final = 100
 
 
 def describe(url: str, schedule: Schedule, listing: Listing | None, lag: float) -> BackupReport:
-    """Return the status of a backup. ``listing`` is None before the first one."""
+    """Return the status of a backup. ``listing`` is None until its objects have been listed once."""
     ranges = tuple(
         RestorableRange(
             first_index=first.index,
@@ -49,7 +49,10 @@ def describe(url: str, schedule: Schedule, listing: Listing | None, lag: float) 
 
 
 def find_problems(listing: Listing, now_ms: int, started_ms: float = 0) -> Problems:
-    """Return the problems that a listing shows to a member that has run from ``started_ms`` to ``now_ms``."""
+    """Return the problems that the list of a backup's objects shows, such as corrupt objects.
+
+    ``started_ms`` is when this member started, and ``now_ms`` is the current time, in Unix milliseconds.
+    """
     found, own = Problems(), listing.own
     if listing.corrupt:
         found["backup_corrupt"] = {"count": len(listing.corrupt), "name": min(listing.corrupt).name}
@@ -69,7 +72,10 @@ def find_problems(listing: Listing, now_ms: int, started_ms: float = 0) -> Probl
 
 
 def other_chains(listing: Listing) -> tuple[str, ...]:
-    """Return how the names of the objects begin that no purge of this cluster deletes."""
+    """Return the name prefixes of the objects that the group has under other cluster or group ids.
+
+    A purge of deleted data never deletes those objects, so the operator is told of them.
+    """
     chains = {each.chain for each in listing.objects if not listing.is_ours(each.chain)}
     return tuple(sorted(each.prefix for each in chains)[:_MAX_LISTED])
 
@@ -82,7 +88,10 @@ def describe_purge(
     now_ms: int,
     problems: Iterable[str],
 ) -> BackupPurgeReport:
-    """Return how far ``purge`` has reached the backup, given the codes of the group's problems."""
+    """Return how far ``purge``, which erases deleted data, has come in the backup.
+
+    ``problems`` are the codes of the group's current problems, some of which block a purge.
+    """
     older = listing.before(purge.index) if listing is not None else []
     if listing is not None and listing.own.bases and not older:
         return BackupPurgeReport(url=url, state="done")

@@ -1,6 +1,7 @@
-"""`Upkeep`: further bases, merging and expiry. It deletes only what it has read a replacement of.
+"""`Upkeep`, which maintains a continuous backup: it adds *bases* (full backups), merges and deletes objects.
 
-The exception is an interim base, which needs no replacement.
+It deletes an object only after it has read the replacement back. The exception is an interim base, a
+temporary one that needs no replacement.
 """
 
 import time
@@ -30,7 +31,10 @@ from mosaik.storage.backup.clock_offset import measure_offset
 
 
 class Plan(NamedTuple):
-    """The upkeep that is due, in the order in which it is done. `any` tells whether there is some."""
+    """The maintenance of the backup that is due, in the order in which it is done.
+
+    ``any(plan)`` is False if there is nothing to do.
+    """
 
     ships_base: bool
     unread_bases: list[BackupObject]
@@ -42,7 +46,9 @@ class Plan(NamedTuple):
 
 
 class Upkeep:
-    """The upkeep of one bucket. To forget its attributes in a restart costs some reading, or a spare base.
+    """Plans and does the maintenance of one group's backup.
+
+    Its attributes are lost in a restart, which costs only some reading, or a full backup more than needed.
 
     Attributes:
         unread: The objects that this member is to verify.
@@ -70,7 +76,10 @@ class Upkeep:
         )
 
     def plan(self, listing: Listing, log: LogFacts, *, is_leader: bool) -> Plan:
-        """Return what is due. Call it only between two calls of `run`, with a listing from since."""
+        """Return the maintenance that is due.
+
+        Call it only while `run` is not running, with a ``listing`` that was made after `run` last ended.
+        """
         for known in (self.unread, self.corrupt, self._merged):
             known.intersection_update(listing.objects)
         schedule = self._schedule
@@ -90,7 +99,10 @@ class Upkeep:
         return Plan(ships_base, bases, None, merges, superseded, snapshot, old_base)
 
     def _find_old_base(self, listing: Listing, now_ms: int) -> BackupObject | None:
-        """Return the newest base, if it may be as old as the retention. The runs after it are younger."""
+        """Return the newest full backup if it may be as old as the retention period, and so needs renewal.
+
+        A bucket's lifecycle rule could otherwise take it away. The objects after it are younger.
+        """
         if not listing.own.bases:
             return None
         base = listing.own.bases[-1]
@@ -112,7 +124,10 @@ class Upkeep:
         await self._renew(plan.old_base, bucket, source)
 
     async def _renew(self, base: BackupObject | None, bucket: Bucket, source: LogSource) -> None:
-        """Ship a base in place of an old one. It deletes nothing: in an idle group, both have one name."""
+        """Upload a new full backup in place of the old ``base``, unless a member has done so already.
+
+        The old one is not deleted here, because in an idle group both have the same name.
+        """
         if base is None:
             return
         # For that reason too, only the header tells whether a member has renewed it already.

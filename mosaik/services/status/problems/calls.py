@@ -1,4 +1,4 @@
-"""The problems of single methods, from the `CallHealth` of this node and of the other members.
+"""The status problems of single commands and queries that keep failing or are near a limit, on any member.
 
 Commands run on the leader and queries on any member, so every member's status has them all. They are not
 among the codes that a member reports of itself: the cause is in the application's code or data, so the member
@@ -57,7 +57,7 @@ _FIX: Final = "Deploy a fix or correct the data. To refuse a call on purpose, ra
 def _merge(
     reports: Mapping[str, Sequence[CallReport]],
 ) -> Iterator[Problem]:
-    """Yield one problem for each method and limit, given each member's reports."""
+    """Combine the members' reports on commands and queries into one problem for each method and limit."""
     merged: dict[tuple[str, str, str], dict[str, CallReport]] = {}
     for member, of_member in reports.items():
         for each in of_member:

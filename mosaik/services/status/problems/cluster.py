@@ -117,9 +117,10 @@ def safety_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
 
 
 def release_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
-    """Yield a problem if this node has turned away a member, or any peer while it knows no members.
+    """Yield a problem if this node has refused a member that runs an incompatible release of mosaik.
 
-    A third member may be bonded to both, and the group then looks healthy until that member stops.
+    While this node knows no members, any refused peer counts. A third member may be connected to both, and
+    the group then looks healthy until that member stops.
     """
     members = {member.replica.peer for member in view.configuration.members}
     if peers := [
@@ -155,7 +156,7 @@ def restore_problems(view: View) -> Iterator[Problem]:
 
 
 def zone_problems(report: GroupReport) -> Iterator[Problem]:
-    """Yield a problem if the loss of one zone would stop the group."""
+    """Yield a problem if one availability zone has so many voters that its loss would stop the group."""
     zones = sorted({member.zone for member in report.members if member.zone})
     votes = [member.zone for member in report.members if member.role == "voter"]
     if len(zones) > 1:
@@ -165,9 +166,10 @@ def zone_problems(report: GroupReport) -> Iterator[Problem]:
 
 
 def awaits_vote(running: RunningGroup) -> bool:
-    """Return True if this node is not ready before it votes.
+    """Return True if this node should not count as ready yet, because it is waiting to become a voter.
 
-    The wait is limited, because a learner takes a voter for dead that only the learner cannot reach.
+    The wait is limited, because the promotion may never come: this node may expect to replace a voter that
+    seems dead only because this node cannot reach it.
     """
     state = running.state
     deadline = state.first_online_at + running.settings.dead_voter_timeout + _PROMOTION_TIMEOUT

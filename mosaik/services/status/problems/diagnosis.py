@@ -1,4 +1,4 @@
-"""Which features are asked for their problems, and in which order.
+"""Collects the problems for a group's status, by running the checks of each feature in order.
 
 A cause hides its consequences. A node whose store is closed knows no leader, for example, and only
 the store is reported.

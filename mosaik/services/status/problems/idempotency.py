@@ -59,7 +59,7 @@ TEXTS: Final = {
 
 
 def result_problems(running: RunningGroup) -> Iterator[Problem]:
-    """Yield the problems of this node's room for keys and their results."""
+    """Yield a problem if idempotency keys and their stored results take too much room on this node."""
     keys = running.host.applier.sessions.keys
     size, budget = keys.result_bytes, running.host.applier.sessions.store.budget
     if running.host.key_usage().has_dropped_results:
@@ -73,7 +73,11 @@ def result_problems(running: RunningGroup) -> Iterator[Problem]:
 
 
 def key_problems(running: RunningGroup) -> Iterator[Problem]:
-    """Yield the problem of what is closest to its limit. Any user can fill a scope, so that only warns."""
+    """Yield a problem if the number of idempotency keys is near or at one of its limits.
+
+    The group, each credential and each scope (a caller's own namespace for keys) have a limit, and the
+    fullest is reported. Any user can fill a scope, so a full scope is only a warning.
+    """
     usage, most = running.host.key_usage(), running.host.applier.sessions.keys.limits.count
     fullest = usage.fullest
     credential = f"The credential {fullest.caller!r}" if fullest.caller else "The group key"

@@ -1,4 +1,4 @@
-"""The problem of a log time that is far from this node's clock."""
+"""The status problem that *log time*, the clock that timestamps entries, is far from this node's clock."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -19,6 +19,9 @@ TEXTS: Final = {
 
 
 def offset_problems(running: RunningGroup) -> Iterator[Problem]:
-    """Yield a problem if a backup from this node could not be restored to a time."""
+    """Yield a problem if the log's timestamps are more than a few seconds off this node's wall clock.
+
+    A backup from this node could then not be restored to a given time.
+    """
     if offset_ms := measure_offset(running.log_time()):
         yield describe(TEXTS, "log_time_offset", offset=format_offset(offset_ms))

@@ -49,7 +49,10 @@ _AFTER_WRONG_LISTEN: Final = ("not_bootstrapped", "no_quorum", "member_unreachab
 
 
 def with_listen_problem(found: list[Problem], running: RunningGroup) -> list[Problem]:
-    """Name a listen address that peers cannot reach in the remedies of the problems that it causes."""
+    """Return ``found`` with better remedies, if this node listens on an address that peers cannot reach.
+
+    The remedy of each problem which that can cause, such as a missing quorum, then begins with that cause.
+    """
     cause = running.node.bootstrap_status().listen_problem
     return [
         replace(each, remedy=f"{cause} If that does not help: {each.remedy}")

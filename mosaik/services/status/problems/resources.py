@@ -56,7 +56,10 @@ def describe_shortage(resource: ResourceReport) -> str:
 
 
 def resource_problems(running: RunningGroup) -> Iterator[Problem]:
-    """Yield the first shortage of memory and of disk. A disk that is full has its own problem."""
+    """Yield at most one problem for low memory and one for low disk space.
+
+    A disk that is already full is left out, because it is reported as another problem.
+    """
     seen = {"disk_low"} if running.state.write_blocker == "disk_full" else set[str]()
     for each in running.state.resources():
         code, advice = SHORTAGES[each.kind]

@@ -1,4 +1,4 @@
-"""The problems of a `Machine`'s tasks, timers and sweeps."""
+"""The status problems of a `Machine`'s tasks, timers and *sweeps* (background jobs that visit all rows)."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -117,7 +117,7 @@ def timer_problems(running: RunningGroup) -> Iterator[Problem]:
 
 
 def sweep_problems(report: GroupReport) -> Iterator[Problem]:
-    """Yield a problem for the first stopped sweep of each kind."""
+    """Yield a problem for the first sweep of each kind that has stopped on an error."""
     first_stopped = {each.kind: each for each in reversed(report.sweeps) if each.fault}
     for kind, sweep in first_stopped.items():
         code = "backfill_stopped" if kind == "backfill" else "schema_work_stopped"

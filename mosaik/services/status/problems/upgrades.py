@@ -67,7 +67,7 @@ TEXTS: Final = {
 
 
 def upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
-    """Yield the problems of this node's code, and of putting it in force."""
+    """Yield the problems of deploying this node's application code, such as a failed migration."""
     if running.state.has_outdated_code:
         yield describe(TEXTS, "code_changed", member="this node")
     activation = running.host.activation

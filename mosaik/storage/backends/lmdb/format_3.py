@@ -1,6 +1,7 @@
-"""The named databases in which mosaik 0.14 keeps an LMDB store.
+"""Access to an LMDB store in the old format of mosaik 0.14, which uses two named databases.
 
-``rows`` has the segments, keyed by log and big-endian first index, and ``meta`` has each log's meta.
+``rows`` has the blocks of entries, keyed by log and big-endian first index, and ``meta`` has each log's
+metadata.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,7 +21,7 @@ from mosaik.storage.framework.format.metadata import STORE_KEY
 
 
 class LmdbOldTables(OldTables):
-    """See `OldTables`."""
+    """Reads and writes LMDB's tables of the old format, and has the steps to convert between formats."""
 
     def __init__(self, database: LmdbDatabase) -> None:
         self._db: Final = database

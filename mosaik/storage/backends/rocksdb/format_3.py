@@ -1,6 +1,7 @@
-"""The keys under which mosaik 0.14 keeps a RocksDB store.
+"""Access to a RocksDB store in the old format of mosaik 0.14.
 
-A segment is under ``r ‖ log ‖ big-endian first index``, and a log's meta under ``m ‖ log``.
+A block of entries is under the key ``r ‖ log ‖ big-endian first index``, and a log's metadata under ``m ‖
+log``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,7 +22,7 @@ from mosaik.storage.engine import Change
 
 
 class RocksOldTables(OldTables):
-    """See `OldTables`."""
+    """Reads and writes RocksDB's keys of the old format, and has the steps to convert between formats."""
 
     def __init__(self, database: RocksDatabase) -> None:
         self._db: Final = database
@@ -116,5 +117,5 @@ def _key(log: bytes, index: int) -> bytes:
 
 
 def _end(log: bytes) -> bytes:
-    """Return a key that sorts directly after all segments of the log."""
+    """Return a key that sorts directly after the keys of all entries of the log."""
     return b"r" + log + b"\xff" * 9

@@ -66,13 +66,16 @@ _LARGEST_SEQUENCE: Final = re.compile(rb".*key\.largest\.seqno(.{10})", re.DOTAL
 
 
 def saved_files(directory: Path) -> SavedDirectory:
-    """Return the handle of the saved copy of the store in ``directory``."""
+    """Return the object that manages a safety copy of the RocksDB files in ``directory``.
+
+    The copy is made before RocksDB's crash recovery can drop data. It need not exist.
+    """
     staging = directory / f"{SAVED_COPY_NAME}.unfinished"
     return SavedDirectory(_DATA_FILES, directory / SAVED_COPY_NAME, staging)
 
 
 def save_files(directory: Path) -> None:
-    """Save the store's files, unless it has never acknowledged anything."""
+    """Make a safety copy of the store's files before recovery, unless it has never acknowledged a write."""
     if _was_used(directory):
         saved_files(directory).create()
 
@@ -83,7 +86,10 @@ def _was_used(directory: Path) -> bool:
 
 
 def require_current_file(directory: Path, url: str) -> None:
-    """Refuse a used store that RocksDB would take for an empty directory."""
+    """Raise `CorruptEntry` if a store that was used before lacks RocksDB's file ``CURRENT``.
+
+    RocksDB would take the directory for an empty one, and create a new database there.
+    """
     if _was_used(directory) and not exists(directory / "CURRENT"):
         reason = f"RocksDB's file CURRENT is missing; put it back, {ROCKSDB_REMEDY}"
         raise CorruptEntry(0, reason, url=url)
@@ -132,9 +138,10 @@ def check_records(directory: Path, url: str) -> bool:
 
 
 def has_leftovers(directory: Path) -> bool:
-    """Return whether a table file may have been flushed after the current MANIFEST was written.
+    """Return whether a table file may be newer than the current MANIFEST, so that RocksDB would delete it.
 
-    All files share one sequence of numbers, and a flush first starts a new log.
+    The file numbers tell: all files share one sequence of numbers, and a flush first starts a new write-ahead
+    log.
     """
     logs, oldest = _logs_and_oldest_live(directory)
     tables = [int(path.stem) for path in matching(directory, "*.sst") if path.stem.isdecimal()]
@@ -142,10 +149,12 @@ def has_leftovers(directory: Path) -> bool:
 
 
 def release_saved_files(directory: Path, sequence: int, url: str) -> None:
-    """Discard the saved copy, unless its tables hold writes after the last recovered ``sequence`` number.
+    """Delete the safety copy of the files from before recovery, unless it has writes that the store lacks.
 
-    A power failure can leave one such table, if a flush overtook the sync of a write that was never
-    acknowledged. The copy is then kept, under a name that the node's status reports. More are refused.
+    Those are writes after ``sequence``, the last sequence number that RocksDB has recovered. A power failure
+    can leave one table file with such writes, if a flush overtook the sync of a write that was never
+    acknowledged. The copy is then kept, under a name that the node's status reports. More than one such file
+    raises `CorruptEntry`.
     """
     saved = saved_files(directory)
     later = sorted(
@@ -177,7 +186,7 @@ def _largest_sequence(table: Path) -> int:
 
 
 def require_consecutive_logs(directory: Path, url: str) -> None:
-    """Refuse write-ahead logs between which batches are missing."""
+    """Raise `CorruptEntry` if writes are missing between two consecutive write-ahead log files."""
     logs, oldest = _logs_and_oldest_live(directory)
     live = [path for number, path in logs.items() if number >= oldest and path.stat().st_size]
     for earlier, later in pairwise(live):

@@ -132,7 +132,7 @@ def oldest_live_log(manifest: bytes) -> int:
 
 
 def varint(data: bytes) -> int:
-    """Return the number of variable length with which ``data`` begins."""
+    """Decode the variable-length integer (7 bits per byte, lowest first) with which ``data`` begins."""
     number = 0
     for position, byte in enumerate(data):
         number |= (byte & 0x7F) << 7 * position
@@ -179,10 +179,11 @@ def has_batch_after(content: bytes, offset: int) -> bool:
 
 
 def has_next_batch(content: bytes, break_: Break) -> bool:
-    """Return whether a write-ahead log continues after a break, which proves that it is corrupt.
+    """Return whether the next write batch follows the malformed record header ``break_``.
 
-    A batch counts only if it has the expected sequence number. A command may contain bytes that look like a
-    batch, such as a piece of another RocksDB log.
+    If so, the header is corrupt, and not the end of an interrupted write. A batch counts only if it has the
+    expected sequence number, because a command may contain bytes that look like a batch, such as a piece of
+    another RocksDB log.
     """
     if break_.batch is None:
         return has_batch_after(content, break_.offset)

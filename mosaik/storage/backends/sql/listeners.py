@@ -1,4 +1,7 @@
-"""The error for an application's listener on all engines of SQLAlchemy, which mosaik's own run too."""
+"""A clear error for an application's SQLAlchemy event listener that fails on mosaik's connection.
+
+A listener on the class ``Engine`` or ``Pool`` runs for every connection, including mosaik's own.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def open_connection(engine: Engine, dialect: Dialect, url: str) -> Connection:
-    """Connect, and name the listener if one raises."""
+    """Connect to the database. If an application's event listener raises, name it in the error."""
     from sqlalchemy.exc import DBAPIError
 
     try:
@@ -35,7 +38,10 @@ def open_connection(engine: Engine, dialect: Dialect, url: str) -> Connection:
 
 
 def _listener_in(error: Exception) -> Line | None:
-    """Return the line at which a traceback first leaves SQLAlchemy, if an event has led there."""
+    """Return the traceback's frame in an application's SQLAlchemy event listener, or None.
+
+    That is the first frame outside SQLAlchemy, if SQLAlchemy's event system has called it.
+    """
     import sqlalchemy
 
     package = os.path.dirname(sqlalchemy.__file__) + os.sep

@@ -1,4 +1,4 @@
-"""The size of a store on a server, from a bounded number of rows.
+"""Estimates the size of a store on a database server, by reading a bounded number of rows.
 
 The server knows only the size of a table, which many stores share. A sum over all rows would hold up the
 store's one connection, and with a long log run into its timeout. For the same reason, a call reads only a
@@ -14,14 +14,17 @@ _LOGS_PER_CALL: Final = 8
 
 
 class SizeEstimate:
-    """The sum of the sizes of a store's logs, which are measured in turn."""
+    """Estimates the total size of a store's logs, by measuring only a few of them at each update."""
 
     def __init__(self) -> None:
         #: The oldest measurement comes first.
         self._sizes: dict[bytes, int] = {}
 
     def update(self, logs: Sequence[bytes], size_of: Callable[[bytes], int]) -> int:
-        """Measure a few logs, and return the sum. A log that was never measured counts with the mean."""
+        """Measure the few logs that were measured longest ago, and return the estimated total in bytes.
+
+        A log that was never measured is assumed to have the mean size.
+        """
         present = {*logs}
         self._sizes = sizes = {log: size for log, size in self._sizes.items() if log in present}
         for log in [*(each for each in logs if each not in sizes), *sizes][:_LOGS_PER_CALL]:
@@ -33,10 +36,10 @@ class SizeEstimate:
 def estimate_log_size(
     lengths_from: Callable[[int], Sequence[tuple[int, int]]], rows_per_read: int, max_index: int
 ) -> int:
-    """Return the bytes of a log's segments. That is exact if one read covers the log.
+    """Estimate the bytes of a log by sampling its rows. The result is exact if one read covers the log.
 
-    ``lengths_from`` returns the first index and the length of up to ``rows_per_read`` segments, beginning
-    with the one that may hold an index.
+    Each row holds a block of entries. ``lengths_from`` returns the first index and the length of up to
+    ``rows_per_read`` rows, beginning with the one that may hold a given index.
     """
     rows = lengths_from(0)
     total = 0

@@ -1,4 +1,7 @@
-"""The statements of one store on a server. Each read also proves which state it saw; see `server`."""
+"""The SQL statements of one store on a server, whose reads also detect an outdated copy of the database.
+
+`mosaik.storage.backends.sql.server` explains how.
+"""
 
 from sqlalchemy import Executable, bindparam, exists, func, select, true, update
 from sqlalchemy.sql.expression import SelectBase
@@ -9,9 +12,12 @@ from mosaik.storage.backends.sql_tables.schema import rows, stores
 
 
 class Statements:
-    """Reads and ``check_epoch`` take the expected row of the store as ``epoch_`` and ``written_``.
+    """The SQL statements for the store with this ``number``.
 
-    With ``has_witness``, they also require the segment ``witness_log_``, ``witness_first_``.
+    The reads and ``check_epoch`` match only while the store's row in ``mosaik_stores`` has the values in the
+    parameters ``epoch_`` and ``written_``. That detects another writer, a rollback or a lagging standby. An
+    append may leave that row unchanged. So with ``has_witness``, they also require a row that the last append
+    inserted, whose key is in ``witness_log_`` and ``witness_first_``.
     """
 
     def __init__(
@@ -51,10 +57,10 @@ class Statements:
         self.last_segment = self.fenced(schema.select_last_segment)
 
     def fenced(self, query: SelectBase) -> Executable:
-        """Join a query to the store's row.
+        """Wrap a query so that it returns rows only if it sees the store's current state.
 
-        The result has no row if the store's row is not as expected. Otherwise it has the query's rows
-        in any order, or one row of NULLs if there are none.
+        The query is joined to the store's row in ``mosaik_stores``. The result has no row if that row is not
+        as expected. Otherwise it has the query's rows in any order, or one row of NULLs if there are none.
         """
         found = query.subquery("answer")
         return select(found).select_from(stores.outerjoin(found, true())).where(*self._unchanged)

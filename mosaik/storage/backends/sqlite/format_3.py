@@ -1,4 +1,7 @@
-"""The tables in which mosaik 0.14 keeps an SQLite store. The schema's revision says which are in force."""
+"""Access to an SQLite store in the old format of mosaik 0.14.
+
+The schema's revision says whether the old tables or the new ones are in use.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -41,7 +44,7 @@ _VALUES_FROM: Final = "SELECT id, data FROM mosaik_entries WHERE id >= ? ORDER B
 
 
 class SqliteOldTables(OldTables):
-    """See `OldTables`."""
+    """Reads and writes SQLite's tables of the old format, and has the steps to convert between formats."""
 
     def __init__(self, database: SqliteDatabase) -> None:
         self._db: Final = database

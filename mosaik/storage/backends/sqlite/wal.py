@@ -67,7 +67,7 @@ class SavedWal(SavedCopy):
         sync_directory(self.path.parent)
 
     def detach(self) -> None:
-        """Replace the hard link with a real copy, so that SQLite may overwrite the original."""
+        """Save a real copy of the WAL in place of a hard link to it, so that SQLite may overwrite the WAL."""
         copy_synced(self.original, self._staging, mode=0o600)
         rename_synced(self._staging, self.path)
 
@@ -81,14 +81,15 @@ class SavedWal(SavedCopy):
             sync_directory(self.path.parent)
 
     def archive_if_stale(self) -> None:
-        """Archive the copy if the WAL has been written since the copy was made."""
+        """Rename the saved copy so that it is never restored, if the WAL has been written since."""
         if self.exists and not filecmp.cmp(self.original, self.path, shallow=False):
             self.archive()
 
     def keep_if_needed(self, valid_frames: int) -> None:
-        """Make a real copy if a checkpoint would drop frames, and discard the copy otherwise.
+        """Keep a real copy of the WAL if a checkpoint would drop frames, and otherwise delete the saved link.
 
-        SQLite must not have written to the WAL yet.
+        ``valid_frames`` is the number of frames that SQLite has accepted. SQLite must not have written to the
+        WAL yet.
         """
         if _has_dropped_frames(self.original, valid_frames):
             self.detach()
@@ -96,7 +97,11 @@ class SavedWal(SavedCopy):
             self.discard()
 
     def proves_loss(self, valid_frames: int) -> bool:
-        """Return whether a transaction after the valid frames had been synced and is now corrupt."""
+        """Return whether the saved WAL shows that SQLite has dropped a transaction that had been synced.
+
+        SQLite has accepted only the first ``valid_frames`` frames. An intact transaction after a dropped one
+        proves that the dropped one had been synced, and was not just a write interrupted by a crash.
+        """
         return self.exists and _has_later_transaction(self.path, valid_frames)
 
 

@@ -1,1 +1,1 @@
-"""The stored formats: segments of entries, metadata, and the watermark file."""
+"""The stored formats: blocks of entries, metadata, and the file that records what was acknowledged."""

@@ -1,4 +1,6 @@
-"""Expansion of a segment's run records into single sealed entries, even if the segment is corrupt.
+"""Splitting runs (consecutive entries encoded as one record) into single entries, even if they are corrupt.
+
+A *segment* is the stored value that holds such records. A *sealed* entry is encoded with its own checksum.
 
 Theory of operation
 -------------------
@@ -40,7 +42,11 @@ _CHECKSUM_SIZE: Final = 4
 
 
 class _Salvaged(NamedTuple):
-    """A corrupt run's sealed entries (None if corrupt), and where in the record the last valid one ends."""
+    """The entries that were recovered from a corrupt record that holds several.
+
+    ``entries`` has each encoded entry, or None for a corrupt one. ``end`` is the offset in the record at
+    which the last valid entry ends.
+    """
 
     entries: list[bytes | None]
     end: int
@@ -53,9 +59,10 @@ class _Salvaged(NamedTuple):
 # A search for the end of a corrupt range expands the same segment once for each entry.
 @lru_cache(maxsize=2)
 def expand(blob: bytes, offset: int, first: int, last: int) -> bytes:
-    """Return a segment with each run replaced by its entries. Single entries are not verified.
+    """Return a stored block of entries with each run replaced by its single entries.
 
-    The head, which ends at ``offset``, and anything that cannot be parsed are copied unchanged.
+    Entries that were single already are not verified. The block's header, which ends at ``offset``, and
+    anything that cannot be parsed are copied unchanged.
     """
     parts, index = [blob[:offset]], first
     while index <= last and offset + HEADER_SIZE <= len(blob):
@@ -106,7 +113,7 @@ def _index_at(blob: bytes, offset: int, last: int) -> int:
 
 
 def _salvage(record: bytes, first: int, count: int) -> _Salvaged:
-    """Check each entry of a corrupt run against its own checksum."""
+    """Recover the intact entries of a run that fails its CRC, by checking each against its own checksum."""
     _, kind, _, length, _, term, time_ms, previous, _ = RECORD_HEADER.unpack_from(record)
     table_size = _CHECKSUM_SIZE * count
     table = record[HEADER_SIZE : HEADER_SIZE + table_size].ljust(table_size, b"\0")
@@ -135,7 +142,10 @@ def _salvage(record: bytes, first: int, count: int) -> _Salvaged:
 
 
 def _payload_at(record: bytes, offset: int) -> tuple[bytes, int]:
-    """Return the byte string that is encoded at ``offset`` and its end, which is ``offset`` if none is."""
+    """Decode the MessagePack byte string at ``offset``, and return it with the offset of its end.
+
+    Return ``(b"", offset)`` if no byte string is encoded there.
+    """
     if offset < len(record) and (size := _LENGTH_SIZES.get(record[offset])):
         start = offset + 1 + size
         end = start + int.from_bytes(record[offset + 1 : start])
@@ -145,7 +155,10 @@ def _payload_at(record: bytes, offset: int) -> tuple[bytes, int]:
 
 
 def _locate_from_end(record: bytes, start: int, end: int) -> dict[int, list[int]]:
-    """Map each number n to the offsets from which exactly n byte strings lead to ``end``."""
+    """Map each number n to the offsets from which exactly n MessagePack byte strings reach up to ``end``.
+
+    This locates the payloads that follow a corrupt length field, by counting from the record's end.
+    """
     remaining = {end: 0}
     offsets: dict[int, list[int]] = {}
     for offset in reversed(range(start, min(end, len(record)))):
@@ -159,6 +172,6 @@ def _locate_from_end(record: bytes, start: int, end: int) -> dict[int, list[int]
 
 
 def _placeholder(index: int) -> bytes:
-    """Return an entry without a payload, every bit of whose checksum is wrong."""
+    """Return an entry that stands in for a corrupt one: it has the right index, but fails its checksum."""
     head = RECORD_HEADER.pack(SEAL_VERSION, 0, 0, 0, index, 0, 0, 0, 0)[:-_CHECKSUM_SIZE]
     return head + (crc32(head) ^ 0xFFFFFFFF).to_bytes(_CHECKSUM_SIZE)

@@ -1,4 +1,4 @@
-"""The watermark: a file outside the engine that records what was acknowledged.
+"""The watermark: a file outside the database with a *mark* per log, which says how far it was acknowledged.
 
 Theory of operation
 -------------------
@@ -58,15 +58,17 @@ _MAX_SEQUENCE: Final = 1 << 63
 
 
 class Header(NamedTuple):
-    """The watermark's description of its store.
+    """The first record of a watermark file, which describes the store.
+
+    An *epoch* is the number of times that a store on a server has been opened.
 
     Attributes:
         store: The store's id, 16 bytes. It reveals a watermark that belongs to another store.
-        clean: False if a remote store was refused as rolled back.
-        write_epoch: The last epoch in which a remote store is known to have been written. 0 for a
-            local store.
-        open_epoch: The epoch in which this watermark was last used. The store may have been written
-            in it too.
+        clean: False if a store on a server was refused because it was rolled back.
+        write_epoch: The last epoch in which a store on a server is known to have been written. 0 for a local
+            store.
+        open_epoch: The epoch in which this watermark was last used. The store may have been written in it
+            too.
     """
 
     store: bytes
@@ -83,7 +85,10 @@ class Mark(NamedTuple):
 
 
 class _Pair:
-    """A pair of slots and its current value."""
+    """One value in the watermark file, kept in two fixed-size slots that are written alternately.
+
+    A torn write then destroys at most one slot, and the other still holds the previous value.
+    """
 
     __slots__ = ("body", "kind", "position", "sequence")
 
@@ -94,14 +99,17 @@ class _Pair:
         self.body = b""
 
     def next_slot(self, kind: int, body: bytes) -> tuple[int, bytes]:
-        """Return the offset and bytes of the write that sets a new value. Call `advance` after the write."""
+        """Return the file offset and the bytes that store a new value in the older of the two slots.
+
+        Call `advance` after writing them.
+        """
         sequence = self.sequence + 1
         tail = _SLOT.pack(0, kind, sequence)[4:] + body.ljust(SLOT_SIZE - _SLOT.size, b"\0")
         offset = (2 * self.position + sequence % 2) * SLOT_SIZE
         return offset, struct.pack(">I", crc32(tail)) + tail
 
     def advance(self, kind: int, body: bytes) -> None:
-        """Record that the next slot was written."""
+        """Take on the new value, after the bytes from `next_slot` were written to the file."""
         self.sequence += 1
         self.kind, self.body = kind, body
 
@@ -215,17 +223,17 @@ class Watermark:
         self._pending[log] = mark
 
     def record_commit(self) -> None:
-        """Record in memory that a remote store was written in the current epoch."""
+        """Note that a store on a server was written since it was opened. `flush` saves that in the header."""
         if self.header.write_epoch != self.header.open_epoch:
             self._committed = True
 
     @property
     def is_overdue(self) -> bool:
-        """True if a pending mark has waited for `MAX_LAG` seconds."""
+        """True if a mark that `acknowledge` has set has waited `MAX_LAG` seconds to be written."""
         return bool(self._pending) and time.monotonic() - self._pending_since >= MAX_LAG
 
     def flush(self) -> None:
-        """Write the pending marks with one sync. After an `OSError` they stay pending."""
+        """Write the marks that `acknowledge` has set, with one sync. After an `OSError` they stay pending."""
         if self._committed:
             self.write_header(self.header._replace(write_epoch=self.header.open_epoch))
             self._committed = False
@@ -243,10 +251,11 @@ class Watermark:
         self._marks.update(pending)
 
     def lower(self, log: bytes, to: Mark) -> None:
-        """Lower a log's mark durably. Call this before removing entries that the mark covers.
+        """Durably move a log's mark back. Call this before removing entries that it records as acknowledged.
 
-        ``to`` is the last entry that will remain, with the metadata's current revision. The next revision
-        would cause a false alarm if the transaction never commits.
+        Otherwise their removal would be taken for a loss. ``to`` is the last entry that will remain, with the
+        metadata's current revision. The next revision would cause a false alarm if the transaction never
+        commits.
         """
         if log in self._pending:
             self._pending[log] = to
@@ -258,7 +267,7 @@ class Watermark:
         self._sync()
 
     def remove(self, log: bytes) -> None:
-        """Remove a log's mark durably. After an `OSError` the log keeps its slots, for a retry to free."""
+        """Remove a log's mark durably. After an `OSError`, its space stays reserved for a retry to free."""
         pair = self._logs.get(log)
         if pair is not None:
             self._put(pair, _FREE, b"")
@@ -347,9 +356,9 @@ def _read_all(descriptor: int, path: Path) -> bytes:
 
 
 def _read_pair(content: bytes, position: int, path: Path) -> _Pair:
-    """Read a pair of slots. The pair's value is the value of its newer valid slot.
+    """Read one value of the file, which is kept in two slots, from the newer slot that is valid.
 
-    A pair with one invalid and one blank slot was torn at its first write, so it counts as free.
+    If one slot is invalid and the other is blank, the first write was torn, so the pair counts as unused.
     """
     pair = _Pair(position)
     blank = 0

@@ -1,4 +1,8 @@
-"""Corrupt the files of a store, and classify how the store reacts."""
+"""Corrupts the files of a store, and classifies how the store reacts.
+
+The store first gets a fixed workload of numbered commits, which are called steps. An image is a copy of its
+files after a step. The watermark is a file in which mosaik records the last acknowledged entry, with a delay.
+"""
 
 import random
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,9 +33,9 @@ class CorruptionOutcome(StrEnum):
     Attributes:
         DETECTED: The store raised a `StorageError`.
         HARMLESS: The store served exactly the acknowledged state.
-        SUSPECT: The store reported the affected tail as suspect.
+        SUSPECT: The store reported its last entries as corrupt and possibly acknowledged.
         DROPPED: The last batch, or one log's share of it, is missing as if it had never been
-            written. Allowed only before the watermark covers the batch.
+            written. Allowed only before mosaik has recorded the batch in its watermark file.
         CRASHED: The reading process died or hung, and verifying the store then reported an error.
         MISSED: Anything else. This violates the rules.
     """
@@ -45,10 +49,10 @@ class CorruptionOutcome(StrEnum):
 
 
 class StoreImage(NamedTuple):
-    """A copy of a store's files after the workload's step ``last``.
+    """A copy of a store's files, taken after commit number ``last`` of the test workload.
 
-    ``before`` has the files before the last batch. If ``is_watermarked``, the watermark covers that
-    batch.
+    ``before`` has the files before that commit. ``is_watermarked`` says that mosaik has also recorded the
+    commit in its watermark file, by which it detects lost entries.
     """
 
     name: str
@@ -64,7 +68,7 @@ class StoreImage(NamedTuple):
         return {path: content for path, content in self.tree.items() if content}
 
     def changed_offsets(self, path: str) -> list[int]:
-        """Return the offsets in a file that the last batch changed."""
+        """Return the byte offsets in a file that the last commit changed."""
         old, new = self.before.get(path) or b"", self.tree[path] or b""
         return [at for at in range(len(new)) if old[at : at + 1] != new[at : at + 1]]
 
@@ -103,11 +107,12 @@ class FileCorruption(NamedTuple):
 
 
 class StoreImages(NamedTuple):
-    """Images of one store at the points where corruption is injected.
+    """Copies (images) of one store's files, taken at the points where corruption is injected.
 
     Attributes:
         directory: The directory in which the images must be opened.
-        killed: The process was killed while idle, with the watermark up to date.
+        killed: The process was killed while idle, after mosaik had recorded the last acknowledged entry in
+            its watermark file.
         unwatermarked: The process was killed right after one more batch.
         closed: The store was closed cleanly.
         metadata_only: The process was killed while idle after a lone vote, a truncation and a
@@ -122,7 +127,10 @@ class StoreImages(NamedTuple):
 
 
 def build_images(context: RuleContext) -> StoreImages:
-    """Write the long workload, reopening the store halfway, and take the images."""
+    """Write about a thousand entries to a new store, and return copies of its files at several points.
+
+    The store is closed and reopened halfway.
+    """
     directory = context.make_fast_directory("corruption")
     worker = context.open_in_worker(directory)
     context.require_files(directory)
@@ -163,9 +171,10 @@ def build_images(context: RuleContext) -> StoreImages:
 
 
 def random_corruptions(image: StoreImage, rng: random.Random) -> Iterator[FileCorruption]:
-    """Yield random corruptions forever.
+    """Yield random corruptions of a store's files, without end.
 
-    The files take turns. Each is hit in its header, in the bytes of the last batch, and anywhere.
+    The files take turns. Each is corrupted in its first 8 KiB, in the bytes that the last commit changed, and
+    at any offset.
     """
     contents = image.contents
     changed = {path: offsets for path in contents if (offsets := image.changed_offsets(path))}
@@ -187,7 +196,10 @@ def _random_corruption(path: str, at: int, rng: random.Random) -> FileCorruption
 def classify_corruption(
     context: RuleContext, directory: Path, image: StoreImage, tree: FileTree
 ) -> tuple[CorruptionOutcome, Observation]:
-    """Open `tree`, a corrupt version of `image`, in a new process and classify the result."""
+    """Open a store on the files `tree`, a corrupt version of `image`, and classify how it reacts.
+
+    The store is opened in a new process. Return the class of the reaction, and what was read.
+    """
     observed = Reopener(context, directory, SEED, image.last, isolated=True).observe(tree)
     if observed.outcome == "refused":
         return CorruptionOutcome.DETECTED, observed
@@ -213,7 +225,10 @@ def classify_corruption(
 
 
 def _verify(context: RuleContext, directory: Path, tree: FileTree) -> str:
-    """Verify `tree` in a new process, and return the final reply or the reason why there was none."""
+    """Write the files `tree` to the store's directory, and verify the store in a new process.
+
+    Return that process's final reply, or the reason why there was none.
+    """
     write_tree(tree, directory)
     worker = context.start_worker()
     worker.send("verify", *worker.place(directory))

@@ -1,5 +1,7 @@
 """Races between two writers of a store that declares ``conditional``.
 
+Such a store applies a batch only if its state record is still the one that the writer expects.
+
 Theory of operation
 -------------------
 Two instances of the store get different batches with the same previous state. At most one write may
@@ -52,7 +54,7 @@ def declares_conditional(context: RuleContext) -> bool:
 
 
 def race_writers(context: RuleContext) -> None:
-    """Raise `RuleViolation` unless the store's writes are conditional."""
+    """Race two writers of one store, and raise `RuleViolation` if a write from an outdated state succeeds."""
     with _new_store(context, "race") as race:
         hold_seconds = _HOLD_SECONDS + _HOLD_WRITES * race.time_lone_write()
         race.write_stale_batches()
@@ -80,7 +82,7 @@ class _WatchedBatch(Batch[Any], frozen=True):
 
 
 class _Race:
-    """The writers of one store, and the last batch that it has applied."""
+    """Two instances of one store that race to write, and the contents that the store should have."""
 
     def __init__(self, writers: list[StoreThread]) -> None:
         self._writers = writers
@@ -115,7 +117,11 @@ class _Race:
                 self._require_one_of([None], "after a refused write")
 
     def run(self, hold_at: int | None = None, hold_seconds: float = 0.0) -> bool:
-        """Race once. Return True if the first writer reached the read at which it was to be held."""
+        """Let both writers write a batch at once, and check that at most one of them succeeds.
+
+        With `hold_at`, the first writer is paused for up to `hold_seconds` when it reads its batch for that
+        time, counted from 0, and the second writer starts then. Return True if the second writer was started.
+        """
         batches = [self._new_batch(), self._new_batch()]
         writes: dict[int, Future[None]] = {}
         reads = count()

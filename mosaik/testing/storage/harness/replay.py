@@ -121,7 +121,10 @@ class SyscallReplay:
         return None if self._relative(opened.path) is None else self._process.files[opened.number]
 
     def _other(self, call: Syscall) -> None:
-        """Ignore a call that changes nothing, and reject one that the model cannot follow."""
+        """Handle a system call that has no handler: ignore it, unless it may change the store's files.
+
+        In that case raise `NotVerifiable`, because the disk model does not support the call.
+        """
         if call.name in _UNSUPPORTED and any(
             self._relative(each.path) is not None for each in call.descriptors
         ):

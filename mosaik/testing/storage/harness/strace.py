@@ -1,4 +1,4 @@
-"""Trace a worker's system calls with strace."""
+"""Uses strace to trace the system calls of a worker, the child process that runs a store under test."""
 
 import re
 import shutil
@@ -113,7 +113,7 @@ class Syscall(NamedTuple):
 
     @property
     def reply(self) -> str:
-        """The worker's reply that this call sends, or an empty string."""
+        """The message that the worker sends to the test with this call, or else an empty string."""
         is_reply = self.name == "sendto" and self.result >= 0 and "MSG_EOR" in self.flags
         return self.strings[0].decode(errors="replace") if is_reply else ""
 

@@ -13,7 +13,7 @@ ORIGIN = LogId()
 
 
 def term_starts_of(expected: Sequence[Entry[Any]]) -> list[tuple[int, int]]:
-    """Return the first index and the term of each run of entries with the same term."""
+    """Return the first index and the term of each stretch of consecutive entries with the same term."""
     starts: list[tuple[int, int]] = []
     for entry in expected:
         if not starts or starts[-1][1] != entry.term:

@@ -50,7 +50,10 @@ def corrupt_data(context: RuleContext) -> None:
 def check_corruption(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> CorruptionOutcome:
-    """Open the image with a corruption applied, and return how the store reacted."""
+    """Corrupt a copy of a store's files, open the store on it, and return how the store reacted.
+
+    Raise `RuleViolation` if the store failed to notice a harmful corruption.
+    """
     outcome, observed = classify_corruption(
         context, directory, image, corruption.apply_to(image.tree)
     )
@@ -64,9 +67,10 @@ def check_corruption(
 
 @rule("CORR-02", Guarantee.CORRUPTION_DETECTING)
 def corrupt_last_batch(context: RuleContext) -> None:
-    """Corruption of the most recent batch is never served. It is detected, harmless, or reported as
-    a suspect tail that stays suspect until it is overwritten. Until the watermark covers the batch,
-    a log may instead lose its whole share of the batch.
+    """Corruption of the most recent batch is never served. It is detected, is harmless, or is reported as a
+    suspect tail: last entries that are corrupt and may have been acknowledged. That report stays until they
+    are overwritten. Until mosaik has recorded the batch in its watermark file, a log may instead lose its
+    whole share of the batch.
     """
     images = build_images(context)
     image, rng = images.unwatermarked, random.Random(context.seed)
@@ -84,7 +88,11 @@ def corrupt_last_batch(context: RuleContext) -> None:
 def _check_suspect_range(
     context: RuleContext, directory: Path, image: StoreImage, corruption: FileCorruption
 ) -> None:
-    """Check that a suspect tail survives reopening and is cleared by overwriting it."""
+    """Check a store that reports its last entries as corrupt and possibly acknowledged (a suspect tail).
+
+    The store must report the same after it is reopened, and must be intact once those entries are
+    overwritten.
+    """
     reopener = Reopener(context, directory, SEED, LAST_STEP, isolated=True)
     first = reopener.observe(corruption.apply_to(image.tree))
     second = reopener.observe_after_kill()
@@ -105,8 +113,8 @@ def _check_suspect_range(
 
 @rule("CORR-03", Guarantee.CORRUPTION_DETECTING)
 def missing_file(context: RuleContext) -> None:
-    """A missing file is detected, unless no data depended on it or the store comes back empty with
-    new store ids.
+    """A missing file is detected, unless no data depended on it, or the store comes back empty and its logs
+    have new store ids, which mark them as new replicas.
     """
     images = build_images(context)
     for image in (images.killed, images.closed):

@@ -44,14 +44,18 @@ _FIRST_CALLS: Final = 2
 
 
 class NoSuchCall(NotApplicable):
-    """Only mosaik's watermark makes the calls that a rule fails, so passing says nothing of the store."""
+    """The store makes none of the system calls that a rule injects errors into, so the rule does not apply.
+
+    Only mosaik itself makes them, for its watermark file, so passing would say nothing about the store.
+    """
 
 
 class FaultedCommit(NamedTuple):
-    """A commit into which a fault was injected, with the worker's `ack` or `failed` reply.
+    """A commit into which a fault was injected, with the `ack` or `failed` reply of the process that made it.
 
-    ``before`` has the earlier system calls and ``faulted`` the commit's, without data after a large
-    commit. For ``unnoticed_failure``, see `SyscallReplay.add_calls`.
+    ``before`` has the system calls before the commit, and ``faulted`` has those of the commit. The written
+    data is not recorded in ``faulted`` if a large commit came first. ``unnoticed_failure`` is a sync that is
+    treated as if it had failed just before the process died.
     """
 
     worker: WorkerProcess
@@ -64,11 +68,11 @@ class FaultedCommit(NamedTuple):
 
     @property
     def acknowledged(self) -> int:
-        """The last acknowledged step."""
+        """The number of the last workload commit that the store has acknowledged."""
         return STEP - 1 if self.unnoticed_failure else last_step([self.reply], "ack", STEP - 1)
 
     def replay(self) -> SyscallReplay:
-        """Return a replay of all calls up to the end of the commit."""
+        """Replay all system calls up to the end of the commit into a model of the disk, and return it."""
         replay = (
             SyscallReplay(self.directory)
             .add_process(self.before)
@@ -79,7 +83,7 @@ class FaultedCommit(NamedTuple):
 
 
 def _run_step(context: RuleContext, worker: WorkerProcess, *, large: bool) -> str:
-    """Commit `STEP`, after a large commit if requested, and return the worker's reply for it."""
+    """Make the commit under test, after a large commit if requested, and return the worker's reply."""
     if large:  # If this commit fails, the next one must fail too.
         worker.request("fill", _LARGE_COMMIT_BYTES)
     return worker.try_step(context.seed, STEP)
@@ -88,7 +92,10 @@ def _run_step(context: RuleContext, worker: WorkerProcess, *, large: bool) -> st
 def _list_faults(
     context: RuleContext, names: Sequence[str], error: str, *, large: bool
 ) -> Iterator[Fault]:
-    """Yield faults for the calls that the commit makes on the store's files."""
+    """Trace a commit without faults, and yield a `Fault` for some of its calls on the store's files.
+
+    For each call name and file, these are the first two calls and the last one.
+    """
     worker, directory, _ = prepare_writer(context, NotApplicable)
     with trace_syscalls(worker, content=False) as calls:
         _run_step(context, worker, large=large)
@@ -104,10 +111,10 @@ def _list_faults(
 def inject_faults(
     context: RuleContext, names: Sequence[str], error: str, *, large: bool = False
 ) -> Iterator[FaultedCommit]:
-    """Yield one faulted commit per injection point, each on a new store.
+    """Make the same commit on new stores, each time failing another of its system calls, and yield each.
 
-    The system calls ``names`` fail with ``error``, an effect of `Fault`. With ``large``, a large commit
-    comes first, to trigger the engine's deferred work.
+    The calls with these ``names`` fail with ``error``, which is an errno's name or `SHORT_WRITE`. With
+    ``large``, a large commit comes first, to trigger the engine's deferred work.
     """
     has_hit_store = False
     for fault in _list_faults(context, names, error, large=large):
@@ -153,7 +160,10 @@ def check_power_loss(
     served: Observation,
     minimum: int,
 ) -> None:
-    """Check that sampled crash states hold at least step `minimum` and keep their store ids."""
+    """Simulate power failures at `points`, and check that the store keeps the commits up to `minimum`.
+
+    Its logs must also keep the store ids that they had in `served`, since a new id means a new, empty log.
+    """
     reopener = Reopener(context, commit.directory, context.seed, STEP)
     rng = random.Random(context.seed)
     states = [*extreme_states(points), *crash_states(points, rng)]

@@ -1,4 +1,7 @@
-"""ERR rules: a store neither hides an operating system error nor loses data because of it."""
+"""The ERR rules of the conformance kit: a store neither hides a system error nor loses data through it.
+
+A store is poisoned if it raises `StoragePoisoned` for every read and write until it is reopened.
+"""
 
 from contextlib import nullcontext, suppress
 from itertools import count
@@ -46,7 +49,11 @@ def _kill_and_expect(context: RuleContext, commit: FaultedCommit, minimum: int) 
 def _require_poisoned_commit(
     context: RuleContext, commit: FaultedCommit, *, untrusted: bool = False
 ) -> None:
-    """Check that the commit poisoned the store, and that its batch is wholly present or absent."""
+    """Check that a failed commit has poisoned the store, so that it refuses all further reads and writes.
+
+    After reopening, the batch must be wholly present or wholly absent. With `untrusted`, mosaik must also
+    have recorded the failed sync in ``*.sync-failure``, so that it no longer trusts the store.
+    """
     if not commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
         raise RuleViolation(
             f"after {commit.fault}: expected StoragePoisoned, observed {commit.reply}"
@@ -71,9 +78,9 @@ def _require_poisoned_commit(
 
 @rule("ERR-01", Guarantee.POWER_SAFE)
 def sync_fails(context: RuleContext) -> None:
-    """A failed sync poisons the store: neither that batch nor any later one is acknowledged. After
-    reopening, the batch is wholly present or wholly absent, and a store that does not declare
-    `sync-failure-safe` is untrusted.
+    """A failed sync poisons the store: neither that batch nor any later one is acknowledged. After reopening,
+    the batch is wholly present or wholly absent. Unless the store declares `sync-failure-safe`, mosaik also
+    records the failure and no longer trusts what the store holds.
     """
     declared = context.backend.describe().capabilities
     is_fragile = Capability.POWER_SAFE in declared and Capability.SYNC_FAILURE_SAFE not in declared
@@ -84,7 +91,9 @@ def sync_fails(context: RuleContext) -> None:
 
 @rule("ERR-10", Guarantee.SYNC_FAILURE_SAFE)
 def deferred_sync_fails(context: RuleContext) -> None:
-    """ERR-01 also holds for the syncs of deferred work, such as the checkpoint after a large commit."""
+    """A failed sync also stops all further acknowledgements, as in ERR-01, if it belongs to deferred work,
+    such as the checkpoint after a large commit.
+    """
     for commit in inject_faults(context, FAILING_SYNCS, "EIO", large=True):
         _require_poisoned_commit(context, commit)
 
@@ -104,7 +113,7 @@ def served_after_failed_sync(context: RuleContext) -> None:
 def _traced_read(
     context: RuleContext, commit: FaultedCommit, fault: Fault | None = None
 ) -> tuple[Observation, list[Syscall]]:
-    """Open and read the store in a new process, which is then killed. Return its calls too."""
+    """Open and read the store in a new process, and kill it. Return what it read, and its system calls."""
     reader = context.start_worker()
     if fault is not None:
         fault.attach(reader)
@@ -115,7 +124,7 @@ def _traced_read(
 
 
 def _check_served_state_is_durable(context: RuleContext, commit: FaultedCommit) -> None:
-    """Check that the acknowledged steps, and whatever the next open serves, survive a power failure."""
+    """Check that the acknowledged commits, and whatever the next open serves, survive a power failure."""
     minimum = commit.acknowledged
     served, reading = _traced_read(context, commit)
     expect_step(served, minimum, STEP, f"after {commit.fault}")
@@ -130,7 +139,9 @@ def _check_served_state_is_durable(context: RuleContext, commit: FaultedCommit) 
 
 @rule("ERR-03", Guarantee.POWER_SAFE)
 def write_fails(context: RuleContext) -> None:
-    """A failed write poisons the store, unless the batch did not depend on that write."""
+    """After a failed write, the store raises `StoragePoisoned` until it is reopened, unless the batch did not
+    depend on that write.
+    """
     for commit in inject_faults(context, WRITES, "EIO"):
         if commit.reply == f"ack {STEP}":
             _kill_and_expect(context, commit, STEP)
@@ -140,8 +151,8 @@ def write_fails(context: RuleContext) -> None:
 
 @rule("ERR-04", Guarantee.POWER_SAFE)
 def disk_full(context: RuleContext) -> None:
-    """On a full disk a commit either raises `StorageFull`, writes nothing and can be retried, or
-    poisons the store. A batch that was not stored is never acknowledged.
+    """On a full disk, a commit either raises `StorageFull`, writes nothing and can be retried, or the store
+    raises `StoragePoisoned` until it is reopened. A batch that was not stored is never acknowledged.
     """
     for commit in inject_faults(context, ALLOCATING_CALLS, "ENOSPC"):
         _check_full_disk(context, commit)
@@ -160,7 +171,11 @@ def disk_fills_during_write(context: RuleContext) -> None:
 
 
 def _check_full_disk(context: RuleContext, commit: FaultedCommit) -> None:
-    """Check that the commit poisoned the store, or that it survives a kill once it has succeeded."""
+    """Check how a store handled a commit on a full disk.
+
+    Either the store refuses all further use with `StoragePoisoned`, or the commit succeeds, possibly on a
+    retry after `StorageFull`, and then survives a kill.
+    """
     if commit.reply.startswith(f"failed {STEP} StoragePoisoned"):
         _require_poisoned_commit(context, commit)
         return
@@ -179,8 +194,8 @@ def _check_full_disk(context: RuleContext, commit: FaultedCommit) -> None:
 
 @rule("ERR-11", Guarantee.POWER_SAFE)
 def disk_full_at_sync(context: RuleContext) -> None:
-    """If only the sync finds the disk full, as on NFS or a thin volume, the store is poisoned, or the
-    batch survives a power failure once a retry has been acknowledged.
+    """If only the sync finds the disk full, as on NFS or a thin volume, either the commit raises
+    `StoragePoisoned`, or the batch survives a power failure once a retry has been acknowledged.
     """
     for commit in inject_faults(context, FAILING_SYNCS, "ENOSPC"):
         if commit.reply.startswith(f"failed {STEP} StoragePoisoned"):

@@ -1,4 +1,4 @@
-"""IDENT rules: a store has one opener, and an older copy of its files is detected."""
+"""The IDENT rules: only one process can use a store at a time, and a rollback of its files is detected."""
 
 import shutil
 from contextlib import suppress
@@ -55,8 +55,8 @@ def one_opener(context: RuleContext) -> None:
 
 @rule("IDENT-07", Guarantee.CORRUPTION_DETECTING)
 def stale_copy(context: RuleContext) -> None:
-    """If the data files are replaced with an older copy and the watermark is kept, opening the log
-    raises `CorruptEntry`. Acknowledged entries never disappear silently.
+    """If the data files are replaced with an older copy, but mosaik's watermark file still records the last
+    acknowledged entry, opening the log raises `CorruptEntry`. Acknowledged entries never disappear silently.
     """
     # Only a partial rollback can be detected locally. Peers detect a rollback of the whole store.
     context.open_log().append(make_entries(10))

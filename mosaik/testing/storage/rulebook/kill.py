@@ -1,4 +1,7 @@
-"""KILL and FORK rules: acknowledged writes survive the death of the process and of its children."""
+"""The KILL and FORK rules: acknowledged writes survive the death of the process and of its children.
+
+A worker process writes a fixed workload of numbered commits, which are called steps, and is killed.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,10 @@ def last_step(lines: Sequence[str], word: str, default: int) -> int:
 
 
 def expect_step(observed: Observation, minimum: int, maximum: int, when: str) -> int:
-    """Assert that the store holds a step from `minimum` to `maximum`, and return that step."""
+    """Assert that a store's contents are those after a commit from `minimum` to `maximum` of the workload.
+
+    Return the number of that commit. `when` starts the failure message.
+    """
     is_valid = (
         observed.outcome in {"state", "suspect"}
         and minimum <= observed.complete_step <= observed.step <= maximum
@@ -77,7 +83,7 @@ def expect_step(observed: Observation, minimum: int, maximum: int, when: str) ->
 def expect_stored(
     context: RuleContext, directory: Path, minimum: int, maximum: int, when: str
 ) -> None:
-    """Open and read a store in a new process, and check it with `expect_step`."""
+    """Open a store in a new process, and assert that its last commit is from `minimum` to `maximum`."""
     reader = context.start_worker()
     observed = reader.read(context.seed, maximum, directory)
     reader.close()
@@ -107,7 +113,7 @@ def killed_while_writing(context: RuleContext) -> None:
 
 
 def _kill_at_every_call(context: RuleContext) -> None:
-    """Kill the writer at each write and each sync of each shape of commit."""
+    """Kill the writer at each write and each sync of each kind of commit, and check the store each time."""
     require_strace()
     directory = context.make_fast_directory("sweep")
     # A server is killed faster than it shuts down.
@@ -136,7 +142,10 @@ def _kill_at_every_call(context: RuleContext) -> None:
 def _trace_shapes(
     context: RuleContext, directory: Path
 ) -> list[tuple[int, FileTree, Sequence[Syscall]]]:
-    """Return each step of `_SHAPES`, the files before it, and its calls in a new process."""
+    """Trace one commit of each kind, such as an append or a prune, each in a new process.
+
+    Return each commit's number in the workload, the store's files before it, and its system calls.
+    """
     traces: list[tuple[int, FileTree, Sequence[Syscall]]] = []
     writer = context.open_in_worker(directory)
     context.require_files(directory, NotVerifiable)
@@ -244,9 +253,10 @@ def power_loss_after_kill(context: RuleContext) -> None:
 def prepare_writer(
     context: RuleContext, error: type[NotVerifiable] = NotVerifiable, fault: Fault | None = None
 ) -> tuple[WorkerProcess, Path, Sequence[Syscall]]:
-    """Write the steps before `TWO_LOG_STEP`. Return the worker, the directory and the calls.
+    """Start a worker on a new store, and make the workload's commits before the one that a rule tests.
 
-    Raises `error` if the store has no local files. `fault` is attached, but not armed.
+    Return the worker, the store's directory and the traced system calls. Raise `error` if the store has no
+    local files. `fault` is attached to the worker, but cannot trigger until the caller arms it.
     """
     directory = context.make_fast_directory("read")
     writer = context.start_worker()
@@ -261,7 +271,10 @@ def prepare_writer(
 
 
 def _kill_read_lose_power(context: RuleContext, kill: Fault) -> bool:
-    """Kill a writer at a sync, commit in a new process, then cut the power. Return True if the kill fired."""
+    """Kill a writer at a sync, read and commit in a new process, and then simulate power failures.
+
+    What the new process served and acknowledged must survive them. Return True if the kill was triggered.
+    """
     writer, directory, calls = prepare_writer(context, fault=kill)
     seed, steps = context.seed, TWO_LOG_STEP
     with trace_syscalls(writer) as last_calls, kill.armed(directory):
@@ -291,7 +304,7 @@ def _kill_read_lose_power(context: RuleContext, kill: Fault) -> bool:
 def _check_power_loss(
     context: RuleContext, directory: Path, point: CrashPoint, observed: Observation, situation: str
 ) -> None:
-    """Check that sampled crash states at `point` give the same step and store ids as `observed`."""
+    """Simulate power failures at `point`, and check that the store still holds what `observed` shows."""
     reopener = Reopener(context, directory, context.seed, observed.step)
     rng = random.Random(context.seed)
     states = list(crash_states([point], rng))

@@ -100,7 +100,7 @@ class WorkerProcess:
         self.kill()
 
     def last_stack(self) -> str:
-        """Return the store's stack when the worker or its child crashed or hung, as `format_stack` does."""
+        """Return the store's stack, as text, from when the worker or its child crashed or hung."""
         text = os.pread(self._stack_file.fileno(), MAX_PACKET_SIZE, 0).decode(errors="replace")
         if not text.startswith("Fatal Python error"):
             return text
@@ -141,12 +141,12 @@ class WorkerProcess:
         return self.request("try_open", *self.place(directory))
 
     def try_step(self, seed: int, step: int) -> str:
-        """Commit one workload step, and return its `ack` or `failed` reply."""
+        """Make commit number `step` of the test workload, and return the `ack` or `failed` reply."""
         self.send("run", seed, step, 1)
         return self.receive_until("ran")[-2]
 
     def run(self, seed: int | str, first: int, count: int) -> None:
-        """Commit `count` workload steps starting at `first`, all of which must be acknowledged."""
+        """Make `count` commits of the test workload, from number `first` on. All must be acknowledged."""
         self.send("run", seed, first, count)
         lines = self.receive_until("ran", "untyped")
         if f"ack {first + count - 1}" not in lines:
@@ -157,12 +157,18 @@ class WorkerProcess:
             )
 
     def read(self, seed: int | str, limit: int, directory: Path) -> Observation:
-        """Open the store unless the worker already has, and match it against steps up to `limit`."""
+        """Read the store, and find which of the workload's commits up to `limit` its contents match.
+
+        The store is opened first, unless the worker has it open.
+        """
         reply = self.request("read", seed, limit, *self.place(directory))
         return msgspec.json.decode(reply.removeprefix("read "), type=Observation)
 
     def intercept(self, name: str) -> int:
-        """Return a seccomp listener for the worker's system calls of this name."""
+        """Make the worker's system calls of this name wait until this process allows or fails them.
+
+        Return the descriptor of the seccomp listener through which that is done.
+        """
         self.send("intercept", name)
         self._channel.settimeout(HANG_TIMEOUT)
         reply, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 1)
@@ -282,10 +288,10 @@ def start_worker(backend: BackendUnderTest) -> WorkerProcess:
 
 
 def _start_warm_server(backend: BackendUnderTest) -> _ForkServerProcess:
-    """Start a fork server that has already imported every module that the backend uses.
+    """Start the process from which workers are forked, and let it import every module that the backend uses.
 
-    Forking is unsafe in a process with threads. If the imports start a thread, return a fresh
-    server instead, whose workers import the modules themselves.
+    Forking is unsafe in a process with threads. If the imports start a thread, return a fresh process
+    instead, whose workers import the modules themselves.
     """
     server = _ForkServerProcess()
     with tempfile.TemporaryDirectory(prefix="mosaik-kit-") as scratch:

@@ -16,7 +16,7 @@ _RETRY_DELAY: Final = 0.1
 class Alarm:
     """Proposes the commands that fire due timers or start due tasks, one batch at a time.
 
-    Its deadlines also wake a group that has gone quiet while idle.
+    It also asks for a wake-up at the next due time, so that this works in an idle group too.
     """
 
     def __init__(self, turns: Turns, propose: Propose) -> None:
@@ -33,10 +33,10 @@ class Alarm:
         return self._round is not None and not self._round.done()
 
     def poll(self, cause: object, delay_ms: int, now: float, commands: Iterable[object]) -> None:
-        """Propose ``commands`` if they are due, or else have the driver run again in ``delay_ms``.
+        """Propose ``commands`` if they are due, or else ask to be polled again in ``delay_ms`` milliseconds.
 
-        ``cause`` identifies the due timer or task, so that proposals for the same cause are spaced
-        out.
+        ``cause`` identifies the due timer or task. Two proposals for the same cause are at least 0.1 seconds
+        apart.
         """
         if self.is_ringing:
             return

@@ -1,4 +1,4 @@
-"""Defer one caller's slow commands so that those of other callers can run. This affects speed only.
+"""Postpone one caller's slow commands so that those of other callers can run. This affects speed only.
 
 The leader cannot reorder its queue, because a member sends the commands of all its clients in one order.
 But it can defer a command; see `mosaik.replica.apply.versions.deferral`. The session table then
@@ -18,7 +18,7 @@ _TURN: Final = 0.05
 
 
 class Fairness:
-    """Tracks the time that each session's slow commands have taken since the queue was last empty.
+    """Tracks how long the slow commands of each caller (*session*) have taken since the queue was last empty.
 
     ``queued`` yields the payloads in the queue.
     """
@@ -31,9 +31,10 @@ class Fairness:
         self.seconds[session] = self.seconds.get(session, 0.0) + seconds
 
     def must_defer(self, session: int) -> bool:
-        """Return True if a session's slow commands have used up their time while other callers wait.
+        """Return True if a caller's next command must wait, because its slow commands are holding up others.
 
-        A session that has used up its time starts again from zero, whether or not others wait.
+        That is so once they have taken `_TURN` seconds and another caller's command is queued. The caller's
+        time then starts again from zero, whether or not others wait.
         """
         if self.seconds.get(session, 0.0) < _TURN:
             return False

@@ -69,5 +69,5 @@ class Migration:
         self.has_run = True
 
     def cancel(self) -> None:
-        """Make a running migration fail at its next access to a row."""
+        """Make a running migration fail the next time that it reads or writes the state."""
         self._budget.exhaust()

@@ -1,4 +1,7 @@
-"""`Readiness`: checks rows and awaits sweeps before a schema change, while commands keep running."""
+"""`Readiness`: checks the stored state and waits for background jobs before a schema change.
+
+Commands keep running meanwhile.
+"""
 
 import asyncio
 import time
@@ -17,7 +20,7 @@ from mosaik.replica.port import CorePort
 
 
 class Readiness:
-    """Tells when the leader may put a new schema in force, and checks the stored rows against that schema.
+    """Tells when the leader may switch the group to a new schema, and checks the stored state against it.
 
     The check runs on the event loop in short time slices, so that commands continue meanwhile.
     """
@@ -32,13 +35,13 @@ class Readiness:
 
     @property
     def finished_check(self) -> RowCheck | None:
-        """The `RowCheck` that `prepare_for` has started, or None while it is still running."""
+        """The completed check of the stored state against the new schema, or None if none has completed."""
         return None if self._next_slice else self._check
 
     def prepare_for(self, spec: MachineSpec) -> Obstacle | None:
-        """Start or continue the work that must precede the machine spec `spec`.
+        """Start or continue the work that must be done before the group switches to the schema in `spec`.
 
-        Return what the spec is still waiting for, or None if the leader may propose it.
+        Return what the switch is still waiting for, such as a backfill, or None if the leader may propose it.
         """
         runner = self._runner
         if sweep := awaited_sweep(runner.definition, runner.rows, runner.spec, spec):
@@ -57,7 +60,7 @@ class Readiness:
         return Obstacle("the leader is checking the rows") if self._next_slice else None
 
     def cancel(self) -> None:
-        """Discard the check of the rows, which also frees its copy of the rows."""
+        """Stop checking the stored state against the new schema, and free the check's copy of the state."""
         if self._next_slice is not None:
             self._next_slice.cancel()
         self._check = self._next_slice = None
@@ -77,7 +80,10 @@ class Readiness:
             self._port.wake()
 
     def reports(self) -> list[SweepReport]:
-        """Return the progress of each sweep and of the row check, for the status."""
+        """Return the progress of the background jobs, such as index builds and backfills, for the status.
+
+        A running check of the state against a new schema is included.
+        """
         reports = [self._report(sweep) for _, sweep in sweeps_in(self._runner.rows)]
         if (check := self._check) is not None and self._next_slice is not None:
             reports.append(SweepReport(kind="check", name="", done=check.done, total=check.total))

@@ -27,7 +27,11 @@ class StartPacer:
         self._began = 0.0
 
     async def wait_for_turn(self) -> None:
-        """Wait until the caller may start its function without exceeding the event loop's time slice."""
+        """Wait until a task may call its function without blocking the event loop for too long.
+
+        Once the starts have taken 5 ms in one iteration of the loop, further tasks wait for a later
+        iteration.
+        """
         async with self._awake:
             while not self._is_between_slices.is_set():
                 if self._loop.time() < self._began + _SLICE:

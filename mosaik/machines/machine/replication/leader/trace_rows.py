@@ -1,4 +1,4 @@
-"""The rows that keep the trace contexts of timers and tasks through a failover.
+"""Store the tracing contexts of timers and tasks in the state, so that traces survive a change of leader.
 
 Theory of operation
 -------------------
@@ -58,7 +58,7 @@ def stored_cause(rows: Rows, name: str, sort_key: object) -> Cause:
 def trace_changes(
     rows: Rows, name: str, applied: Sequence[Change], cause_of: Callable[[str], Cause]
 ) -> list[Change]:
-    """Return the row changes that keep the stored trace contexts in step with the timers or tasks.
+    """Return the changes that store the trace contexts of new timers or tasks, and delete obsolete ones.
 
     `name` is the collection of trace contexts, and `applied` has the changes that a command has
     made.

@@ -1,4 +1,4 @@
-"""The spans of commands, timers and tasks at the leader.
+"""Create the tracing spans of commands, timers and tasks at the leader.
 
 See `mosaik.replica.calls.tracing` and `trace_rows`.
 """
@@ -42,7 +42,7 @@ _FINISH: Final = name_of(FinishRun)
 
 
 def is_tracing(table: TraceTable, rows: Rows) -> bool:
-    """Return True if commands must go through `run_traced`."""
+    """Return True if any queued command, timer or task belongs to a trace, so that `run_traced` is needed."""
     return bool(table.contexts) or TIMER_TRACES in rows.heads or TASK_TRACES in rows.heads
 
 
@@ -74,7 +74,11 @@ def run_traced(
 def _find_cause(
     table: TraceTable, rows: Rows, payload: bytes, now_ms: int, number: Hashable
 ) -> tuple[str, Cause]:
-    """Return the name and the parent context of a command's span. A stale proposal gets no parent."""
+    """Return the name and the parent trace context for a command's span.
+
+    The context is empty if the command is not traced, or is an outdated request to fire a timer or finish a
+    task.
+    """
     if context := table.take(number):
         return f"command {name_in(payload)}", Cause(context)
     name = name_in(payload) if number is None else ""

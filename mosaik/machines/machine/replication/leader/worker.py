@@ -85,7 +85,11 @@ _CUT_OFF_INTERVALS: Final = 5
 
 @dataclass(slots=True)
 class _Run:
-    """A task that this leader is running. ``timer`` fires its timeout, or proposes its ``outcome`` again."""
+    """One attempt of a task that this node is running.
+
+    ``timer`` enforces the task's timeout. Once the attempt has an ``outcome``, it repeats the proposal of
+    that.
+    """
 
     execution: Execution
     timer: asyncio.TimerHandle | None = None
@@ -110,10 +114,10 @@ class _Run:
 
 @dataclass(slots=True)
 class _Lull:
-    """The cached finding that no task can start before `due_ms`, unless the tasks' `change_stamp` changes.
+    """The cached result of a search for due tasks: none can start before `due_ms`, unless the tasks change.
 
-    The finding was last confirmed at the applied `index`, when the driver's next turn was set for
-    `timer_at`.
+    `stamp` is the `change_stamp` that detects such a change. The result was last confirmed at the applied log
+    `index`, when the node's next wake-up was set for `timer_at`.
     """
 
     stamp: object
@@ -164,7 +168,11 @@ class TaskWorker:
         self._is_idle: Final = asyncio.Event()
 
     def follow_leadership(self) -> None:
-        """If this node's term as leader has ended, cancel its running tasks, except those with a lease."""
+        """Cancel the tasks that this node is running if its term as the leader has ended.
+
+        Tasks that run during a `leasing_runs` block continue. They have a *lease*: an expiry time in the
+        state, before which the next leader does not start them again. This node keeps renewing it.
+        """
         port = self._port
         leadership = port.leadership if port.view is not None and port.view.is_leader else None
         if leadership != self._leadership:
@@ -194,7 +202,7 @@ class TaskWorker:
             self._pool = None
 
     def poll(self, core: Consensus) -> None:
-        """At the leader, start and stop task functions to match the applied rows, and propose the due starts.
+        """At the leader, start and stop task functions to match the state, and propose due tasks.
 
         The applied state must be readable.
         """
@@ -220,10 +228,10 @@ class TaskWorker:
             self._start_due(store, core)
 
     def _hand_over_kept_commands(self, store: TaskStore) -> None:
-        """Hand over each running task whose returned command is stored but not applied.
+        """Put each running task back into the queue if it only waits for its returned command to be applied.
 
-        A restart must not wait for such a task, because its command may be waiting for that very
-        restart.
+        A restart of this node must not wait for such a task, because the command may need the new code that
+        the restart brings.
         """
         for id, run in self._runs.items():
             task = store.find(id) if isinstance(run.outcome, FinishRun) else None
@@ -249,10 +257,10 @@ class TaskWorker:
         return True
 
     def _adopt(self, store: TaskStore, core: Consensus) -> bool:
-        """Take over the tasks at the start of a term. Return True if nothing is left to do for that.
+        """As a new leader, take over the tasks from earlier leaders. Return True once that is done.
 
-        Otherwise propose to end the runs of earlier leaders, and to update the schedules of
-        periodic tasks.
+        Until then, propose to end the attempts that earlier leaders left running, and to update the schedules
+        of periodic tasks.
         """
         term = core.view.term
         periods = changed_periods(store, self._runner.definition.periods(self._runner.spec))
@@ -308,11 +316,12 @@ class TaskWorker:
         return ExtendLease(term, round(seconds * 1000))
 
     def _delayed_leases(self, store: TaskStore, term: int) -> list[int]:
-        """Return the earlier terms whose task leases a new leader extends, so that their runs are not ended.
+        """Return the earlier Raft terms whose running tasks a new leader lets continue with a longer lease.
 
-        Normally these are the terms of the leased runs on this node. A member cannot renew its
-        lease while it purges its files. So while a connected member does that, every earlier term's
-        lease is extended.
+        A *lease* is an expiry time before which a former leader may finish its tasks. Normally only the
+        leases of tasks on this node are extended. But a member cannot renew its lease while it rewrites its
+        files for `Group.purge`. So while a connected member does that, every earlier term's lease is
+        extended.
         """
         port, holder = self._port, self._applier.sessions.purge.holder
         if holder is not None and port.bonds.contains_peer(holder.peer):
@@ -336,9 +345,10 @@ class TaskWorker:
                 await asyncio.sleep(_RENEWAL_INTERVAL)
 
     def _follow_leased_runs(self) -> None:
-        """Drop this node's task runs that have ended in the rows, and stop those that are being cancelled.
+        """On a former leader that still runs tasks, stop those that the state shows as ended or cancelled.
 
-        Call it only directly after a lease renewal. At other times, the rows may be older than the runs.
+        Call it only directly after renewing the lease that lets those tasks continue. At other times, this
+        node's state may be older than the tasks.
         """
         if not self._applier.is_readable:
             return
@@ -351,11 +361,11 @@ class TaskWorker:
         self._on_leased_runs_changed()
 
     def _check_quorum(self, misses: int) -> None:
-        """Cancel this node's leased task runs once it has been without a quorum for a while.
+        """Cancel the tasks that this node kept from its time as leader, if it is cut off from the majority.
 
-        Otherwise check again later. `misses` counts the checks in a row that found no quorum.
-        Failed lease renewals would not prove a partition, because they also fail while a member
-        rewrites its files for a purge.
+        Otherwise check again later. `misses` counts the checks in a row that found no quorum. Failed renewals
+        of the tasks' lease would not prove a partition, because they also fail while a member rewrites its
+        files for `Group.purge`.
         """
         port = self._port
         is_cut_off = port.view is not None and not port.is_quorum(lambda _: True)
@@ -404,9 +414,10 @@ class TaskWorker:
 
     @asynccontextmanager
     async def _waiting_for_purge(self, run: _Run) -> AsyncGenerator[int]:
-        """Log that a task waits for a purge, and yield the log index after which that purge must begin.
+        """Record in the log that a task waits for `Group.purge`, which erases deleted data from the disks.
 
-        A rerun reuses the previous run's index unless data has changed since. This implements `PurgeWait`.
+        Yield the log index after which that purge must begin. If the task's previous attempt was waiting too,
+        its index is reused unless data has changed since. This implements `PurgeWait`.
         """
         task, index = run.execution.task, self._applier.applied
         stamp, run.stamp = run.stamp, None
@@ -423,7 +434,7 @@ class TaskWorker:
 
     @contextmanager
     def _pausing_timeout(self, run: _Run) -> Generator[None]:
-        """Pause a run's timeout while it waits for a purge.
+        """Pause a task's timeout while it waits for `Group.purge`, which erases deleted data from the disks.
 
         A purge takes longer as the state grows, and a retry after a timeout would begin another.
         """
@@ -477,7 +488,11 @@ class TaskWorker:
             self._port.turns.request()
 
     def _wait_for_release(self, run: _Run) -> None:
-        """End a run without using up an attempt, and delay its task until a code file matches again."""
+        """Requeue a task because a source file that its child process needs has changed on disk.
+
+        This does not count as a failed attempt. No task of that function starts until the file matches this
+        node's code again.
+        """
         task, path = run.execution.task, run.execution.differing_file
         if self._port.failures.is_news((task.name, WaitingFunctions)):
             template = "%s: task %s waits until %s is deployed or restored"
@@ -498,7 +513,7 @@ class TaskWorker:
         self._submit(run)
 
     def _submit(self, run: _Run) -> None:
-        """Propose a task run's outcome, and repeat it with backoff until the rows show the run ended."""
+        """Propose the outcome of a task's attempt, and repeat with backoff until the state shows it."""
 
         def repeat_later() -> None:
             if self._is_current(run):
