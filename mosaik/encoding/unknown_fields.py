@@ -36,8 +36,6 @@ from mosaik.encoding.type_info import (
 from mosaik.encoding.wire_type import any_of
 
 _decode_any: Final = msgspec.msgpack.Decoder().decode
-#: Type checkers accept `namedtuple` itself only with literal names.
-_define_tuple: Final[Callable[..., Any]] = namedtuple
 _BINARY: Final = (inspect.BytesType, inspect.ByteArrayType, inspect.MemoryViewType)
 
 

@@ -219,9 +219,11 @@ class Import:
         return self._can_pack and is_suitable
 
     async def _send_pack(self, current: _Round) -> int | None:
-        """Submit a whole batch as one `Pack` command, and return how many of its first commands were applied.
+        """Submit a batch of the import as one `Pack` command, and return how many commands it has applied.
 
-        Returns None if nothing is left to send, because all were applied or an error stops the import.
+        A pack may apply only the first commands of the batch, and the caller then sends the rest separately.
+        Return None if there is no such rest, because the whole batch was applied or an error stops the
+        import.
         """
         commands, payloads = zip(*current.rows, strict=True)
         pack = Pack([*payloads])

@@ -628,7 +628,8 @@ class GroupConfig:
         components: The inputs of the id other than the key, as text, by name.
         name: The name of a collection, or another name that was passed to `GroupKey.derive`, as the
             status and the log show it: escaped, and cut to 64 bytes. It is empty if the key was not
-            derived, or if the group `is_unprotected`, because the name then leads to its data.
+            derived. It is also empty if the group `is_unprotected`, because anyone who knows the name can
+            then derive the key.
 
     Raises:
         ConfigError: The signature of the machine or of a validator is not a `Digest`.

@@ -141,7 +141,10 @@ def find_unrecorded(
 
 
 def is_recordable(relied: EncodedDefaults, spec: MachineSpec) -> bool:
-    """Return True if a sender's defaults are well formed, and all belong to new fields or arguments."""
+    """Return True if the defaults that a caller has sent with its command may be recorded in the log.
+
+    They must be well formed, and belong only to fields or arguments that the active schema, `spec`, lacks.
+    """
     try:
         for values in relied.fields.values():
             for encoded in values.values():

@@ -83,7 +83,10 @@ class Calls(NamedTuple):
         return "" if call_defaults(self.union, version, {path}) else "it has no constant default"
 
     def tag_remover(self, version: int) -> Callable[[bytes], bytes]:
-        """Return a function that removes from an encoded call the class names (tags) listed in `untagged`."""
+        """Return a function that rewrites an encoded call without the tags in this object's `untagged`.
+
+        A tag is the class name that an encoded value carries to tell the classes of a union apart.
+        """
         if not self.untagged:
             return bytes
         tree = self.of_kind(self.describe(version, frozenset()))
