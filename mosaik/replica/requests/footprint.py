@@ -74,7 +74,7 @@ class Footprint:
         self._ratio += (memory / encoded - self._ratio) * growth / backlog
         self._sampled = backlog
         if request.size > MAX_BATCH_BYTES or commands > MAX_BATCH_COMMANDS:
-            large = self._large and self._large()
+            large = None if self._large is None else self._large()
             if large is None or large.is_settled or large.size < request.size:
                 self._large = ref(request)
 
@@ -87,11 +87,12 @@ def _deep_size(value: object, visits: int, depth: int, seen: set[int]) -> float:
     if isinstance(value, _SHARED) or id(value) in seen:
         return 0
     seen.add(id(value))
+    own = getsizeof(value)
     # The collector does not list the keys of a dict if they are all strings.
     mapping = cast("dict[object, object]", value) if isinstance(value, dict) else None
     parts = gc.get_referents(value) if mapping is None else [*mapping, *mapping.values()]
     if not (parts and depth):
-        return getsizeof(value)
+        return own
     sample = parts[:: max(1, len(parts) // max(visits, _MIN_PARTS))]
     sizes = [_deep_size(each, visits // len(sample), depth - 1, seen) for each in sample]
-    return getsizeof(value) + sum(sizes) * len(parts) / len(sample)
+    return own + sum(sizes) * len(parts) / len(sample)

@@ -67,8 +67,8 @@ async def test_leader_that_accepts_a_prefix_gives_the_outcomes_of_separate_reque
 async def test_planted_sharing_beyond_the_accepted_prefix_changes_the_errors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def keep_together(request: Request, count: int) -> Request:
-        return request
+    def keep_together(self: Request, count: int) -> Request:
+        return self
 
     replaces(Request.split_off, keep_together).plant(monkeypatch)
     with pytest.raises(AssertionError):
