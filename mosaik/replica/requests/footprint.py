@@ -4,16 +4,19 @@ A waiting command is much larger than its encoding. The node also keeps the call
 error hands it back, and a future for the call. For a command of 100 bytes, those take four times as much as
 the encoding. For a command that consists of many small objects, they can take thirty times as much.
 
-Measuring every command would cost more than replicating it. So `Footprint` measures one command whenever
-the backlog has grown by a step, and takes that sample for all commands of the step. A node without a
-backlog measures nothing.
+Measuring every command would cost more than replicating it. So whenever the backlog has grown by a step,
+`Footprint` measures a few commands of the latest request, and takes that sample for all commands of the step.
+It does so only when a further call arrives, so a caller that awaits each call is never delayed.
 
 One large command or batch is left out of the estimate. Its caller had it in memory before the call, and it
 would otherwise shut out all other callers until it is done.
 """
 
 import gc
+from bisect import bisect_left
 from enum import Enum
+from itertools import accumulate
+from random import Random
 from sys import getsizeof
 from types import FunctionType, ModuleType
 from typing import Final, cast
@@ -28,71 +31,91 @@ _FUTURE_BYTES: Final = 200
 _COMMAND_BYTES: Final = 64
 #: msgspec leaves up to this much room in the buffer of an encoding.
 _SLACK: Final = 1.5
-#: The growth of the backlog, in bytes, after which the next command is measured.
+#: The growth of the backlog, in bytes, after which the next sample is taken.
 _STEP: Final = 64 * 1024
-#: The number of objects that one measurement visits, roughly, and the most levels that it descends.
-_VISITS: Final = 64
+#: The most commands in a sample.
+_SAMPLE: Final = 8
+#: The most objects that are measured at each level of a command's nesting, and the most levels.
+_WIDTH: Final = 32
 _DEPTH: Final = 16
-#: The fewest parts of an object that are measured, so that a small record is measured in full.
-_MIN_PARTS: Final = 8
 #: Objects that a command only refers to.
 _SHARED: Final = (type, Enum, ModuleType, FunctionType, bool, type(None))
 
 
 class Footprint:
-    """Estimates the memory that unfinished commands take, from their number and their encoded size."""
+    """Converts the number and the encoded size of commands into bytes of memory.
+
+    Attributes:
+        latest: The request that was accepted last. The queue sets it.
+    """
 
     def __init__(self) -> None:
+        self.latest: ref[Request] | None = None
+        self._large: ref[Request] | None = None
         #: The encoded bytes of the backlog that the samples cover, and the bytes of memory for each.
         self._sampled = 0
         self._ratio = 1.0
-        self._large: ref[Request] | None = None
+        # Fixed positions could always hit the same kind of command, if a producer alternates between kinds.
+        self._random = Random(0)  # noqa: S311 - it only draws samples
 
     def estimate(self, count: int, size: int, requests: int) -> int:
         """Return the bytes of memory for ``count`` commands whose encodings have ``size`` bytes in all."""
+        latest, large = _unfinished(self.latest), _unfinished(self._large)
+        if latest is not None and _is_large(latest) and (large is None or large.size < latest.size):
+            self._large, large, latest = self.latest, latest, large
         encoded = size + _COMMAND_BYTES * count
-        if self._large is not None and (large := self._large()) is not None:
+        if large is not None:
             each = large.size / len(large.payloads) + _COMMAND_BYTES
             encoded = max(encoded - int(each * (len(large.payloads) - large.settled)), 0)
+        growth = encoded - self._sampled
+        if growth < 0:
+            self._sampled = encoded
+        elif growth >= _STEP and latest is not None and latest is not large:
+            self._ratio += (self._measure(latest) - self._ratio) * growth / encoded
+            self._sampled = encoded
         return int(encoded * self._ratio) + _REQUEST_BYTES * requests
 
-    def add(self, request: Request, count: int, size: int) -> None:
-        """Update the estimate for a new request, and measure its first command if a sample is due.
+    def _measure(self, request: Request) -> float:
+        """Return a request's bytes of memory per encoded byte. Larger commands are drawn more often."""
+        sizes = [len(each) + _COMMAND_BYTES for each in request.payloads]
+        ends = [*accumulate(sizes)]
+        ratio = _SLACK + _FUTURE_BYTES * len(request.futures) / ends[-1]
+        draws = min(_SAMPLE, len(request.commands))  # The commands of clients arrive encoded.
+        for draw in range(draws):
+            at = bisect_left(ends, ends[-1] * (draw + self._random.random()) / draws)
+            ratio += self._deep_size(request.commands[at]) / sizes[at] / draws
+        return ratio
 
-        ``count`` and ``size`` are the number and the encoded bytes of the commands that were already waiting.
-        """
-        backlog, commands = size + _COMMAND_BYTES * count, len(request.payloads)
-        if backlog < self._sampled:
-            self._sampled = backlog
-        backlog += request.size + _COMMAND_BYTES * commands
-        if (growth := backlog - self._sampled) < _STEP:
-            return
-        encoded = len(request.payloads[0]) + _COMMAND_BYTES
-        memory = _SLACK * encoded + _FUTURE_BYTES / commands
-        if request.commands:  # The commands of clients arrive encoded.
-            memory += _deep_size(request.commands[0], _VISITS, _DEPTH, set())
-        self._ratio += (memory / encoded - self._ratio) * growth / backlog
-        self._sampled = backlog
-        if request.size > MAX_BATCH_BYTES or commands > MAX_BATCH_COMMANDS:
-            large = None if self._large is None else self._large()
-            if large is None or large.is_settled or large.size < request.size:
-                self._large = ref(request)
+    def _deep_size(self, command: object) -> float:
+        """Estimate the bytes of an object and of its parts, level by level. A few parts stand for many."""
+        level, weight, total, seen = [command], 1.0, 0.0, set[int]()
+        for _ in range(_DEPTH):
+            if len(level) > _WIDTH:
+                weight *= len(level) / _WIDTH
+                level = self._random.sample(level, _WIDTH)
+            parts: list[object] = []
+            for value in level:
+                if not isinstance(value, _SHARED) and id(value) not in seen:
+                    seen.add(id(value))
+                    total += weight * getsizeof(value)
+                    parts += _parts_of(value)
+            if not (level := parts):
+                break
+        return total
 
 
-def _deep_size(value: object, visits: int, depth: int, seen: set[int]) -> float:
-    """Estimate the bytes of an object and of everything that it contains.
+def _unfinished(reference: "ref[Request] | None") -> Request | None:
+    request = None if reference is None else reference()
+    return None if request is None or request.is_settled else request
 
-    If it has many parts, only an evenly spaced sample is measured.
-    """
-    if isinstance(value, _SHARED) or id(value) in seen:
-        return 0
-    seen.add(id(value))
-    own = getsizeof(value)
-    # The collector does not list the keys of a dict if they are all strings.
-    mapping = cast("dict[object, object]", value) if isinstance(value, dict) else None
-    parts = gc.get_referents(value) if mapping is None else [*mapping, *mapping.values()]
-    if not (parts and depth):
-        return own
-    sample = parts[:: max(1, len(parts) // max(visits, _MIN_PARTS))]
-    sizes = [_deep_size(each, visits // len(sample), depth - 1, seen) for each in sample]
-    return own + sum(sizes) * len(parts) / len(sample)
+
+def _is_large(request: Request) -> bool:
+    return request.size > MAX_BATCH_BYTES or len(request.payloads) > MAX_BATCH_COMMANDS
+
+
+def _parts_of(value: object) -> list[object]:
+    if isinstance(value, dict):  # The collector does not list the keys if they are all strings.
+        mapping = cast("dict[object, object]", value)
+        return [*mapping, *mapping.values()]
+    # The buffer behind a view may be much larger than the view, and its owner keeps it in any case.
+    return [] if isinstance(value, memoryview) else gc.get_referents(value)
