@@ -34,7 +34,8 @@ _AUGMENTED: Final[dict[bytes, Callable[[Any, Any], Any]]] = {
     if each.opname == "BINARY_OP"
 }
 _BINARY_OP: Final = dis.opmap["BINARY_OP"]
-_ASDICT: Final[Any] = vars(dataclasses)["_asdict_inner"]
+#: A private function of `dataclasses`. Without it, `asdict` leaves the records in a view unconverted.
+_ASDICT: Final[Any] = vars(dataclasses).get("_asdict_inner")
 
 
 def add_remedy(error: Exception) -> None:
@@ -129,7 +130,7 @@ class ContainerView:
         # From Python 3.13, `dataclasses.asdict` ignores `__class__`. It copies a view as an unknown object,
         # which would leave the records in it unconverted. So it gets the real container for another try.
         caller = calling_frame().f_back
-        if caller is not None and caller.f_code is _ASDICT.__code__:
+        if caller is not None and caller.f_code is getattr(_ASDICT, "__code__", None):
             return _ASDICT(self.copy(), caller.f_locals["dict_factory"])
         return deepcopy(self.copy(), memo)
 
