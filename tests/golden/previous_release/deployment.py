@@ -97,6 +97,10 @@ class Deployment:
                 if self._backup:  # The leader prunes only what it has shipped.
                     await _wait_until_shipped(operator, others)
                 await asyncio.gather(*(operator.snapshot(each.address) for each in others))
+                if self._backup:
+                    # A member that leads from a snapshot beyond the backup's end ships a new base. The
+                    # others fill the gap before that base only at a later listing of the backup.
+                    await _wait_until_shipped(operator, others)
         await self._resume(node, release, by_snapshot=by_snapshot)
 
     async def fail_to_replace(self, node: ClusterNode, release: Release) -> None:
