@@ -116,5 +116,5 @@ def test_example_package_depends_only_on_mosaik(installed: Path) -> None:
         line for line in metadata.read_text().splitlines() if line.startswith("Requires-Dist")
     ]
     assert [line for line in required if "extra ==" not in line] == [
-        "Requires-Dist: mosaik-raft>=0.15.0.dev0"
+        "Requires-Dist: mosaik-raft>=0.15.0"
     ]
