@@ -55,7 +55,7 @@ def test_issued_ticket_can_be_inspected_and_verified(
 
 def test_inspect_shows_unusual_claims_apart_from_the_header(capsys: Capsys) -> None:
     claims = {"exp": 1_800_000_000_000, "alg": "other", "\x1b[2J": "\x1b[2J"}
-    token = jwt.encode(claims, "k" * 32, headers={"kid": "a"})
+    token = jwt.encode(claims, jwt.Key.load("k" * 32, "HS256"), headers={"kid": "a"})
     shown = json.loads(run_cli(capsys, "ticket", "inspect", token, "--json"))
     assert shown == {"header": {"alg": "HS256", "kid": "a", "typ": "JWT"}, "claims": claims}
     text = run_cli(capsys, "ticket", "inspect", token)

@@ -391,7 +391,7 @@ def test_accepted_token_is_also_accepted_by_pyjwt() -> None:
     assert validator.validate(token, entry(), now).seconds == now + 60
     decoded = jwt.decode(
         token.decode(),
-        key.verifying_key().material,
+        jwt.Key.load(key.verifying_key().material, "ES256"),
         algorithms=["ES256"],
         audience="a",
         issuer="issuer",

@@ -89,5 +89,13 @@ def test_secret_rejected_by_pyjwt_neither_verifies_nor_signs() -> None:
         JwtTicketBuilder(looks).build(_peer())
 
 
+@pytest.mark.filterwarnings("ignore:Passing a key that is not a jwt.Key")
+def test_pyjwt_without_the_class_key_signs_and_verifies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(jwt, "Key")  # It came with 2.16.
+    token = JwtTicketBuilder(HS).build(_peer()).data
+    assert pyjwt.verify_token(token, "HS256", HS.material)
+    assert not pyjwt.verify_token(token, "HS256", Hs256.random().material)
+
+
 def _peer() -> Any:
     return PeerId.random()
