@@ -228,30 +228,46 @@ async def test_blocking_node_waits(tmp_path: Path, refusals: list[str]) -> None:
         await asyncio.to_thread(network.close)
 
 
-async def race(directory: Path, refusals: list[str]) -> int:
-    """Return how many of two waiting nodes run at once, after their predecessor has exited."""
+async def race(directory: Path, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Return how many of two waiting nodes run at once, after their predecessor has exited.
+
+    Neither node makes an attempt during the exit. A node that the predecessor has refused could
+    otherwise take the other node for the holder, and give up whatever the lock does.
+    """
+    waiting: set[PredecessorWait] = set()
+    has_exited = asyncio.Event()
+    should_retry = PredecessorWait.should_retry
+
+    async def retry_after_the_exit(self: PredecessorWait, error: Any) -> bool:
+        waiting.add(self)
+        await has_exited.wait()
+        return await should_retry(self, error)
+
+    monkeypatch.setattr(PredecessorWait, "should_retry", retry_after_the_exit)
     Identity.in_directory(directory).close()
     networks = [node(directory), node(directory)]
-    with holding(directory / "lock") as predecessor:
+    with holding(directory / "lock"):
         starts = asyncio.gather(*(each.start() for each in networks), return_exceptions=True)
-        await until(lambda: len(refusals) >= 4)
-        predecessor.exit()
-        results = await starts
+        await until(lambda: len(waiting) == 2)
+    has_exited.set()
+    results = await starts
     for each in networks:
         await each.close()
     return results.count(None)
 
 
-async def test_only_one_of_two_waiters_starts(tmp_path: Path, refusals: list[str]) -> None:
-    assert await race(tmp_path, refusals) == 1
+async def test_only_one_of_two_waiters_starts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert await race(tmp_path, monkeypatch) == 1
 
 
 @needs_posix("flock")
 async def test_race_detects_a_lock_that_does_not_exclude(
-    tmp_path: Path, refusals: list[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     edits(file_lock._lock_exclusively, "LOCK_EX", "LOCK_SH").plant(monkeypatch)
-    assert await race(tmp_path, refusals) == 2
+    assert await race(tmp_path, monkeypatch) == 2
 
 
 async def test_directory_of_this_process_is_not_waited_for(tmp_path: Path) -> None:
