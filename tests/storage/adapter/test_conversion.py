@@ -28,7 +28,7 @@ from mosaik.storage.adapter.conversion import Conversion
 from mosaik.storage.adapter.engine import StorageEngine
 from mosaik.storage.backends.free_space import FreeSpace
 from mosaik.storage.backends.lmdb.database import LmdbDatabase
-from mosaik.storage.backends.rocksdb.database import OLD_KEYS, Reclaimer
+from mosaik.storage.backends.rocksdb.database import OLD_KEYS, Reclaimer, RocksDatabase
 from mosaik.storage.backends.sqlite.database import SqliteDatabase
 from mosaik.storage.backends.sqlite.format_3 import SqliteOldTables
 from mosaik.storage.engine import Change as Segments
@@ -323,6 +323,18 @@ def test_node_without_room_refuses_and_says_how_much_it_needs(
         with pytest.raises(StorageFull, match=r"free [34] MiB more in .*unchanged"):
             convert_store(store.shared)
     assert format_of(scheme, path) == "old"
+
+
+def test_rocksdb_refuses_a_conversion_with_room_for_only_one_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its compaction took a store of 120 MiB to three times that size, and filled the disk."""
+    path = old_store("class", "rocksdb", tmp_path)
+    with opened("class", "rocksdb", path) as store, monkeypatch.context() as patch:
+        patch.setattr(RocksDatabase, "live_size", Mock(return_value=120 << 20))
+        patch.setattr(FreeSpace, "spare", Mock(return_value=230 << 20))
+        with pytest.raises(StorageFull, match=r"free 40 MiB more in .*unchanged"):
+            convert_store(store.shared)
 
 
 @pytest.mark.slow
