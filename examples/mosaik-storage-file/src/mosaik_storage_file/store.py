@@ -183,7 +183,9 @@ class FileLogStore(Storage):
             raise CorruptEntry(0, "the header of the file is corrupt", url=self._url)
         if not header.startswith(_NAME):
             raise StorageMismatch(
-                f"{self._path} has the unsupported format {header[:8]!r}", url=self._url
+                f"{self._path} has the unsupported format {header[:8]!r}. If it was written under "
+                "mosaik 0.14, follow 'Porting a LogStore plugin' in mosaik's changelog",
+                url=self._url,
             )
         while (frame := self._frame_at(self._end)) and frame[0] == self._number + 1:
             self._apply(self._advance(frame[1]), frame[1])
