@@ -22,7 +22,7 @@ def downgrade(url: str, data_dir: Path | None, as_json: bool) -> None:
 
     Stop the node first, and run this with the newer release. Do not start the newer release afterwards,
     because it would convert the store again. The store keeps its id, its votes, and the watermark by which a
-    node detects a rolled-back store. The command needs room to copy the logs. If it is interrupted, repeat it.
+    node detects a rolled-back store. The command needs room to copy the logs. Repeat it if it is interrupted.
 
     Only SQLite, LMDB and RocksDB need this. Any other store that 0.14 can open stays as it is.
     """
