@@ -84,7 +84,7 @@ for module, names in MISSING.items():
         vars(module).pop(name, None)
         with suppress(AttributeError, ValueError):
             module.__all__.remove(name)
-del sys.modules["selectors"]  # It has chosen epoll.
+sys.modules.pop("selectors", None)  # If it is loaded already, it has chosen epoll.
 hide_from("stat")
 hide_from("access")
 sys.addaudithook(refuse_missing)
