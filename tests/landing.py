@@ -46,6 +46,8 @@ LIMITS: Final = {
     "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
+    # Any new import of Python's thread pool breaks this.
+    "tests/blocking/test_hosts.py::test_nodes_and_clients_work_in_a_thread_that_outlives": inf,
     # The types of the documented `StateMachine`, which `make check` does not see.
     "tests/docs/test_types.py": inf,
     # The number of calls that a write and a read take.
