@@ -1,7 +1,7 @@
 """A throwaway machine that runs real systemd, under systemd-nspawn.
 
 The machine boots from the root file system that `MOSAIK_TEST_SYSTEMD_ROOT` names, and never changes it: its
-writes go to an overlay in a temporary directory. Its network namespace has only loopback. The overlay and
+writes go to a temporary directory. Its network namespace has only loopback. The root's overlay and
 nspawn's own files in /run exist only in a private mount namespace, which ends with nspawn. The control groups
 lie below the test's own, and `Container.destroy` removes them.
 
@@ -40,9 +40,11 @@ for group; do echo $$ > "$group/cgroup.procs"; done
 mount --bind -o ro "$root" lower
 mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay merged
 mount -t tmpfs tmpfs /run
+# A real machine does not keep its state on an overlay, and the node would rightly warn about one.
+[ -d state ] || cp -a lower/var/lib state
 exec systemd-nspawn --quiet --boot --directory=merged --machine="$name" --private-network \
     --register=no --keep-unit --console=passive --link-journal=no --resolv-conf=off \
-    --bind-ro="$PWD/shared:/mnt"
+    --bind-ro="$PWD/shared:/mnt" --bind="$PWD/state:/var/lib"
 """
 
 
