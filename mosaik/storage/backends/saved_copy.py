@@ -18,6 +18,7 @@ A saved copy ends in one of three ways:
 A copy appears under its name atomically and complete. Every step syncs the directory before it returns.
 """
 
+import errno
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -92,7 +93,12 @@ class SavedDirectory(SavedCopy):
     def discard(self) -> None:
         if self.exists:
             rename_synced(self.path, self._staging)  # a half-deleted copy must not look complete
-            self._remove_staging()
+            try:
+                self._remove_staging()
+            except OSError as error:
+                # Wine removes a deleted link only once the engine has closed the file under its other name.
+                if error.errno != errno.ENOTEMPTY:
+                    raise
 
     def _remove_staging(self) -> None:
         # The conformance kit cannot follow the descriptors that `shutil.rmtree` duplicates.
