@@ -112,7 +112,7 @@ def test_node_converts_all_logs_when_it_joins_one_group(
         assert start(tmp_path, scheme, groups=1) == [2]
         assert format_of(scheme, path) == "new"
         assert start(tmp_path, scheme) == [3, 2]
-    assert caplog.text.count("needs `mosaik storage downgrade`") == 1
+    assert caplog.text.count("needs `mosaik storage downgrade URL") == 1
 
 
 def test_stale_store_is_refused_before_it_is_converted(tmp_path: Path) -> None:
