@@ -63,6 +63,7 @@ async def test_rows_in_a_file_make_no_snapshot_due_sooner(members: Members) -> N
     assert await write_until_snapshot(group, 100) == pytest.approx(STATE, rel=0.2)
 
 
+@pytest.mark.slow
 async def test_log_reaches_back_as_far_as_without_the_weight(members: Members) -> None:
     group = await start(members)
     for _ in range(11):
@@ -81,6 +82,7 @@ async def test_log_reaches_back_as_far_as_without_the_weight(members: Members) -
     assert view.pruned_index > first, "a requested snapshot must prune as `keep` says"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("before", "after"), [(1, 450), (10_000, 1)])
 async def test_log_keeps_its_bytes_when_entries_change_their_size(
     members: Members, before: int, after: int

@@ -60,6 +60,7 @@ def first_choice_first(*followers: Member) -> list[Member]:
     return sorted(followers, key=lambda each: peers.index(each.peer))
 
 
+@pytest.mark.slow_variants
 @both_kinds
 async def test_closing_leader_avoids_a_restoring_voter(
     members: Members, machine: Any, call: Any
@@ -74,6 +75,7 @@ async def test_closing_leader_avoids_a_restoring_voter(
         assert (healthy.group.is_leader, healthy.group.term) == (True, term + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["sqlite", "memory"])
 async def test_closing_leader_avoids_a_lagging_voter(members: Members, storage: str) -> None:
     leader, *followers = await members.form(3, storage=storage)
@@ -86,6 +88,7 @@ async def test_closing_leader_avoids_a_lagging_voter(members: Members, storage: 
         assert (healthy.group.is_leader, healthy.group.term) == (True, term + 1)
 
 
+@pytest.mark.slow
 async def test_new_leader_knows_of_a_lag_that_began_before_its_term(members: Members) -> None:
     slow, healthy, last = first_choice_first(*await members.form(3, STABLE))
     if not healthy.group.is_leader:
@@ -100,6 +103,7 @@ async def test_new_leader_knows_of_a_lag_that_began_before_its_term(members: Mem
         assert (healthy.group.is_leader, healthy.group.term) == (True, term + 1)
 
 
+@pytest.mark.slow_variants
 @both_kinds
 async def test_restoring_leader_hands_over(members: Members, machine: Any, call: Any) -> None:
     leader, slow, _ = await members.form(3, machine=machine)
@@ -112,6 +116,7 @@ async def test_restoring_leader_hands_over(members: Members, machine: Any, call:
         await leader.group.execute(call)
 
 
+@pytest.mark.slow_variants
 @both_kinds
 async def test_lagging_leader_hands_over_to_the_voter_that_keeps_up(
     members: Members, machine: Any, call: Any
@@ -128,6 +133,7 @@ async def test_lagging_leader_hands_over_to_the_voter_that_keeps_up(
     assert not core.is_pinned
 
 
+@pytest.mark.slow
 async def test_closing_leader_hands_over_although_all_voters_lag(members: Members) -> None:
     leader, *followers = await members.form(3, STABLE)
     with hold_applying(*followers):
@@ -138,6 +144,7 @@ async def test_closing_leader_hands_over_although_all_voters_lag(members: Member
         assert any(core and core.leads_by_transfer for core in cores)
 
 
+@pytest.mark.slow
 async def test_leader_with_hung_disk_hands_over_once_although_all_voters_lag(
     members: Members,
 ) -> None:
@@ -163,6 +170,7 @@ async def assert_lagging_leader_stays(leader: Member) -> None:
         assert machine_host_of(leader.group).lag.should_hand_over()
 
 
+@pytest.mark.slow
 async def test_lagging_leader_stays_if_the_others_are_reluctant(members: Members) -> None:
     willing = await members.add()
     for _ in range(2):
@@ -171,6 +179,7 @@ async def test_lagging_leader_stays_if_the_others_are_reluctant(members: Members
     await assert_lagging_leader_stays(willing)
 
 
+@pytest.mark.slow
 async def test_lagging_leader_stays_if_the_others_report_no_progress(members: Members) -> None:
     leader, *followers = await members.form(3, STABLE)
     for each in followers:
@@ -178,12 +187,14 @@ async def test_lagging_leader_stays_if_the_others_report_no_progress(members: Me
     await assert_lagging_leader_stays(leader)
 
 
+@pytest.mark.slow
 async def test_lagging_leader_stays_if_the_others_have_slow_disks(members: Members) -> None:
     leader, _, _ = await members.form(3, STABLE)
     with patch.object(LogIO, "is_slow", True):
         await assert_lagging_leader_stays(leader)
 
 
+@pytest.mark.slow
 async def test_leader_stays_if_all_lag_alike(members: Members) -> None:
     leader, announcing, silent = await members.form(3, STABLE)
     # Like a member of mosaik 0.14, one follower does not say that it is behind.
@@ -194,6 +205,7 @@ async def test_leader_stays_if_all_lag_alike(members: Members) -> None:
         await assert_lagging_leader_stays(leader)
 
 
+@pytest.mark.slow
 async def test_leader_that_lags_only_while_it_leads_hands_over_once(members: Members) -> None:
     first, second = await members.form(2, STABLE)
     for leader, successor in (first, second), (second, first):
@@ -210,6 +222,7 @@ async def test_leader_that_lags_only_while_it_leads_hands_over_once(members: Mem
             await until(lambda: second.group.is_leader)
 
 
+@pytest.mark.slow
 async def test_member_that_lags_as_a_follower_too_hands_over_each_time(members: Members) -> None:
     slow, healthy = await members.form(2, STABLE)
     with hold_applying(slow):
@@ -240,6 +253,7 @@ async def test_lag_is_reported_on_both_sides_and_named_by_timeouts(members: Memb
     assert (await slow.group.inspect()).apply_lag_seconds == 0
 
 
+@pytest.mark.slow
 async def test_timeout_of_a_client_names_the_lag_only_while_it_lasts(members: Members) -> None:
     member = await members.start(SERVING)
     async with member.client(Counter()) as client:
@@ -251,6 +265,7 @@ async def test_timeout_of_a_client_names_the_lag_only_while_it_lasts(members: Me
             await client.execute(ONE, timeout=0.1)
 
 
+@pytest.mark.slow
 async def test_timeout_of_a_client_names_the_lag_of_a_member_that_awaits_a_new_leader(
     members: Members,
 ) -> None:
@@ -265,6 +280,7 @@ async def test_timeout_of_a_client_names_the_lag_of_a_member_that_awaits_a_new_l
                 await client.execute(ONE, timeout=2 * LONG)
 
 
+@pytest.mark.slow
 async def test_state_that_always_trails_a_little_causes_no_problem_or_handover(
     members: Members,
 ) -> None:
@@ -292,6 +308,7 @@ async def test_member_that_replays_its_log_is_behind_before_the_limit(members: M
     await until(lambda: own.is_behind() is False)
 
 
+@pytest.mark.slow
 async def test_quiescent_group_learns_of_a_lag_and_is_quiescent_again(members: Members) -> None:
     leader, slow, _ = await members.form(3, STABLE)
     key = GroupKey.generate()

@@ -31,6 +31,7 @@ async def test_learner_awaits_a_dead_voters_place_unless_it_has_been_ready(
     assert "awaiting_vote" not in found
 
 
+@pytest.mark.slow
 async def test_spare_that_cannot_reach_a_live_voter_becomes_ready(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

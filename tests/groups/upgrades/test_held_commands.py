@@ -55,6 +55,7 @@ async def require_refused(sender: Any, command: Any, remedy: str, **options: Any
     assert clock() - started >= 0.49
 
 
+@pytest.mark.slow
 async def test_client_with_a_credential_is_refused_until_a_member_has_its_code(
     members: Members,
 ) -> None:
@@ -105,6 +106,7 @@ async def test_leader_stores_no_row_that_leaves_out_a_default_above_the_limit(
     assert await outcome(first.group.execute(storing)) == "CommandFailed"
 
 
+@pytest.mark.slow
 async def test_leader_stores_no_timer_that_leaves_out_a_default_above_the_limit(
     members: Members,
 ) -> None:
@@ -195,6 +197,7 @@ async def test_held_command_keeps_the_order_and_fails_no_other_command(
         assert indexes == sorted(indexes)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_batch_with_a_held_command_is_refused_as_a_whole(
     members: Members, is_client: bool
@@ -217,6 +220,7 @@ async def test_feed_of_a_held_command_is_refused(members: Members) -> None:
     assert await outcome(canary.group.feed(order(LARGE_FIELD))) == "Offline"
 
 
+@pytest.mark.slow
 async def test_member_refuses_for_a_client_that_does_not_hold_its_commands(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

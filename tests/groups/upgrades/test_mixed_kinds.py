@@ -44,6 +44,7 @@ async def test_new_member_of_the_other_kind_stops_and_the_group_continues(
     assert (await follower.group.execute(ADD_ONE[kind])).result == 2
 
 
+@pytest.mark.slow_variants
 @both_ways
 async def test_bootstrap_of_mixed_kinds_lets_only_one_kind_apply_commands(
     members: Members, kind: type, other: type
@@ -61,6 +62,7 @@ async def test_bootstrap_of_mixed_kinds_lets_only_one_kind_apply_commands(
     assert len(stopped) == 1
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", [Tally, PlainTally])
 async def test_malformed_declaration_is_refused_by_a_machine_and_unread_by_a_plain_one(
     members: Members, kind: type

@@ -193,6 +193,7 @@ async def test_slow_leader_can_be_replaced_by_new_code_until_a_call_has_needed_i
     assert not fitness.is_replaceable()
 
 
+@pytest.mark.slow
 async def test_lagging_leader_whose_code_a_call_has_needed_keeps_the_lead(members: Members) -> None:
     old, new = await only_the_leader_has_old_code(members)
     await elect(new, members)
@@ -205,12 +206,14 @@ async def test_lagging_leader_whose_code_a_call_has_needed_keeps_the_lead(member
         assert (old.group.is_leader, term(old)) == (True, before)
 
 
+@pytest.mark.slow
 async def test_feed_that_needs_the_old_code_is_applied(members: Members) -> None:
     new, _ = await new_code_leads(members)
     await new.group.feed(NEW.add())
     assert await read(new, "self.limit") == "11"
 
 
+@pytest.mark.slow
 async def test_timer_that_needs_the_old_code_moves_the_leadership(members: Members) -> None:
     new, _ = await new_code_leads(members)
     await run(new, "self.schedule(Shop.add(), after=0.1, key='a')")
@@ -218,6 +221,7 @@ async def test_timer_that_needs_the_old_code_moves_the_leadership(members: Membe
     assert await read(new, "self.limit") == "11"
 
 
+@pytest.mark.slow
 async def test_old_caller_of_a_narrowed_argument_moves_the_leadership(members: Members) -> None:
     wide, narrow = (
         release(ADD, ("add(self)", f"add(self, n: {it})")) for it in ("int | None", "int")

@@ -64,6 +64,7 @@ async def test_node_that_turned_a_member_away_waits_until_that_member_is_upgrade
     assert (await new.execute(Counter.Increment(1))).result == 8
 
 
+@pytest.mark.slow
 async def test_planted_node_that_forgets_the_member_bootstraps_a_second_cluster(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

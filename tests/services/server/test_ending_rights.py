@@ -61,6 +61,7 @@ ENDINGS: dict[str, tuple[Callable[[Connected], Awaitable[None]], str]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("kind", PROTOCOLS)
 async def test_connection_ends_with_its_right(

@@ -159,6 +159,7 @@ async def test_silent_member_delays_one_call_and_becomes_unreachable(
     assert silent.peer.hex() in [each.peer for each in (await leader.group.inspect()).problems]
 
 
+@pytest.mark.slow
 async def test_member_that_catches_up_on_a_slow_link_is_reachable_until_it_freezes(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

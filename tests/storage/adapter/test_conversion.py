@@ -224,6 +224,7 @@ def interrupt_after(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(conversion, "_chunks", interrupted)
 
 
+@pytest.mark.slow_variants
 @every_scheme
 @both_kinds
 def test_unfinished_copy_is_discarded_in_both_directions(
