@@ -136,8 +136,6 @@ class Deployment:
             assert all(int(each) <= common for each in recorded), f"{node.name} has {recorded}"
 
     async def _start(self, node: ClusterNode, release: Release) -> None:
-        if release.is_previous and not (current := self._members[node]).is_previous:
-            await self._run_command(current, "storage", "downgrade", node=node.name)
         with chdir(release.source):
             await node.start(timeout=TIMEOUT)
         self._members[node] = release
@@ -216,8 +214,8 @@ class Deployment:
                 assert group["index"] >= index, f"{release.source} has restored only {group}"
             assert await self._run_command(release, *show, "--from", url) == receipts
 
-    async def _run_command(self, release: Release, *arguments: str, node: str = "node-1") -> bytes:
-        config = str(self.cluster.directory / f"{node}.toml")
+    async def _run_command(self, release: Release, *arguments: str) -> bytes:
+        config = str(self.cluster.directory / "node-1.toml")
         program = *wrapper_of(release.source), sys.executable, "-m", "mosaik"
         command = [*program, *arguments, "--json", "--config", config]
         return await asyncio.to_thread(lambda: subprocess.check_output(command))

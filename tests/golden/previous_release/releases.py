@@ -17,8 +17,8 @@ from bench.commits import install
 from bench.report import ROOT
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 
-#: The commit of the previous release, 0.14.0, which the clone must have.
-PREVIOUS: Final = "6832ee29719c75ecb234cd7775e1b04dc7742a85"
+#: The commit of the previous release, 0.15.0, which the clone must have.
+PREVIOUS: Final = "7215efddea3195e8f48ecd0b97e3284ff61a87e9"
 #: The versions of the bond protocol that it speaks.
 _PREVIOUS_PROTOCOLS: Final = VersionRange(lowest=8, highest=8)
 
@@ -29,8 +29,6 @@ class Release(NamedTuple):
     backends: dict[str, str]
     #: The versions of the bond protocol that it speaks.
     protocols: VersionRange
-    #: It opens a store of the other releases only after `mosaik storage downgrade`.
-    is_previous: bool = False
 
     def assert_runs_in(self, process: Any) -> None:
         """Compare it with the result of `describe_process`."""
@@ -70,10 +68,7 @@ def prepare_releases(directory: Path) -> Releases:
     """Put the releases other than the working tree below a directory."""
     source = install(directory, PREVIOUS)
     old = Release(
-        source,
-        _backends_of(git("show", f"{PREVIOUS}:pyproject.toml")),
-        _PREVIOUS_PROTOCOLS,
-        is_previous=True,
+        source, _backends_of(git("show", f"{PREVIOUS}:pyproject.toml")), _PREVIOUS_PROTOCOLS
     )
     new = Release(ROOT, _backends_of((ROOT / "pyproject.toml").read_text()), SUPPORTED)
     newest = SUPPORTED.highest

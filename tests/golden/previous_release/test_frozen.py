@@ -1,52 +1,18 @@
 """What the previous release has recorded stays as it is, even if ``make golden`` is run."""
 
-import re
 from typing import Any, cast
 
 import msgspec
 import pytest
 from msgspec import msgpack
 
-from mosaik.consensus.messages import Envelope
 from mosaik.encoding.codec import PlainCodec
-from mosaik.primitives.membership import Configuration
-from mosaik.replica.bonds.wire import CodeFit, Raft, SnapshotAvailable, SnapshotChunk, StatusReply
-from mosaik.services.server.operator_protocol import OperatorRequest
-from mosaik.services.server.wire import Replies, Welcome
-from mosaik.services.status import GroupReport
-from mosaik.storage.backup.format import LogHeader
-from mosaik.storage.framework.format.metadata import LogMetadata
-from mosaik.storage.snapshots.format import Header
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {
-    CodeFit: [", is_behind=None"],
-    GroupReport: [", name=''", ", apply_lag_seconds=0.0"],
-    # In its `MemberStatus`, as for `Welcome`.
-    Replies: [", usage_flags=[]", ", is_behind=False"],
-    SnapshotChunk: [", sent_at=None"],
-    Welcome: [", usage_flags=[]", ", is_behind=False"],
-    StatusReply: [", ephemeral_place=''"],
-    OperatorRequest: [", knows_ephemeral_store=False"],
-    # In the `GroupSettings` and the `Status` that these contain.
-    **{
-        cls: [", token_origin=0", ", knows_token_origin=False"]
-        for cls in (
-            Configuration,
-            Envelope,
-            Header,
-            LogHeader,
-            LogMetadata,
-            Raft,
-            SnapshotAvailable,
-        )
-    },
-}
-#: The classes that have been renamed since. Their bytes do not contain the name.
-RENAMED = {"_Log": "LogRecord", "_State": "State", "_ConditionalState": "ConditionalState"}
+APPENDED: dict[type[msgspec.Struct], list[str]] = {}
 
 
 def begins_with(new: Any, old: Any) -> bool:
@@ -78,8 +44,6 @@ def is_extended(sample: str) -> bool:
 def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: str) -> None:
     require_previous()
     listing = git("show", f"{PREVIOUS}:tests/golden/recorded/{name}")
-    for old, new in RENAMED.items():
-        listing = re.sub(rf"(?m)^([0-9a-f]+ ){old}\(|(?<=logs=\[){old}\(", rf"\1{new}(", listing)
     previous = listing.splitlines()
     current = {*(RECORDED / name).read_text("utf-8").splitlines()}
     lost = [line for line in previous if line not in current and not line.startswith("# ")]

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from bench.commits import install
-from mosaik.admin.downgrade import downgrade_store
 from mosaik.storage.data_dir.store_check import StoreCheck
 from tests.admin.move.nodes import start
 from tests.golden.previous_release.releases import PREVIOUS, require_previous
@@ -55,8 +54,6 @@ def test_previous_release_accepts_only_the_moved_store(
     skips(StoreCheck.refresh).plant(monkeypatch)  # As if the node crashed.
     assert start(node, "sqlite", "lmdb", groups=1) == [2]
     (tmp_path / "stale").rename(node / "lmdb")
-    for scheme in "sqlite", "lmdb":
-        downgrade_store(scheme, data_dir=node)
 
     KEY.write_file(key := str(tmp_path / "one.key"))
     OTHER_KEY.write_file(other_key := str(tmp_path / "other.key"))

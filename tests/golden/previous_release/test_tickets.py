@@ -9,7 +9,7 @@ import pytest
 
 from bench.commits import install, wrapper_of
 from bench.report import ROOT
-from mosaik import Client
+from mosaik import Client, Operator, __version__
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing import Cluster, ClusterNode
@@ -49,14 +49,25 @@ async def test_rolling_upgrade_with_renewed_tickets_fails_no_write(tmp_path: Pat
             "ticket_file": f"{node.name}.ticket",
         }
     identity, acknowledged = SecretKey.generate(), 0
+    tickets = [TICKETS.build(identity.peer)]
+    validators = [Jwt.with_key(ES.verifying_key()).allow_audience("orders")]
     client = Client(
         cluster.network,
         bootstrap=cluster.addresses,
         key=cluster.key,
         machine=Counter(),
         identity=identity,
-        tickets=[TICKETS.build(identity.peer)],
-        validators=[Jwt.with_key(ES.verifying_key()).allow_audience("orders")],
+        tickets=tickets,
+        validators=validators,
+        timeout=TIMEOUT,
+    )
+    operator = Operator(
+        cluster.network,
+        bootstrap=cluster.addresses,
+        key=cluster.key,
+        identity=identity,
+        tickets=tickets,
+        validators=validators,
         timeout=TIMEOUT,
     )
 
@@ -78,17 +89,18 @@ async def test_rolling_upgrade_with_renewed_tickets_fails_no_write(tmp_path: Pat
         with chdir(old):
             await asyncio.gather(*(node.start(timeout=TIMEOUT) for node in cluster))
         await asyncio.gather(*map(renew_ticket, cluster))
-        async with client, asyncio.TaskGroup() as tasks:
+        async with client, operator, asyncio.TaskGroup() as tasks:
             writer = tasks.create_task(write())
             first, *others = cluster
             await until(lambda: acknowledged > 20, TIMEOUT)
             await upgrade(first)
+            report = await operator.status(first.address)
+            assert [each.version for each in report.members].count(__version__) == 1
             await asyncio.gather(*map(renew_ticket, cluster))
             for node in others:
                 await upgrade(node)
             writer.cancel()
         for node in cluster:
             assert await node.query(Counter.Value(), timeout=TIMEOUT) >= acknowledged
-            assert "convert" in log_of(node), "the previous release has not written this store"
     finally:
         await cluster.kill()
