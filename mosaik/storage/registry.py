@@ -44,9 +44,6 @@ from mosaik.storage.stacks import with_origin
 from mosaik.storage.url import StorageURL
 
 _REINSTALL: Final = ". The package metadata is of another release; install mosaik-raft again"
-_PORT: Final = (
-    ". If it derives from `LogStore`, follow 'Porting a LogStore plugin' in mosaik's changelog"
-)
 
 
 class Backend(msgspec.Struct, frozen=True, kw_only=True):
@@ -315,8 +312,7 @@ def _load(point: EntryPoint) -> Plugin[Any]:
         if isinstance(plugin, type):
             plugin = plugin_of_class(point.name, plugin)
     except Exception as error:  # A third-party module may raise anything.
-        lacks_name = isinstance(error, ImportError) and error.name == "mosaik.storage"
-        remedy = _REINSTALL if is_stale(point) else _PORT if lacks_name else ""
+        remedy = _REINSTALL if is_stale(point) else ""
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
             f"{with_origin(error)}{remedy}"

@@ -1,7 +1,6 @@
-"""The data, clients and consumers of mosaik 0.12.0 are refused with the steps, and nothing is changed.
+"""The data of mosaik 0.12.0 is refused with the steps, and nothing is changed.
 
-The data is what 0.12.0 recorded. `tests.replica.bonds.test_versions` has the peers, and
-`tests.storage.test_golden` the stores of every backend.
+The data is what 0.12.0 recorded. `tests.storage.test_golden` has the stores of every backend.
 """
 
 import re
@@ -13,11 +12,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik import ConsensusConfig, EncryptionKey, GroupKey, GroupTerminated, Network, Operator
+from mosaik import ConsensusConfig, EncryptionKey, GroupKey, GroupTerminated
 from mosaik.cli import main
-from mosaik.errors import DialError, LinkClosed, StorageMismatch
+from mosaik.errors import StorageMismatch
 from mosaik.machines import KeyValue
-from mosaik.primitives.old_release import OLD_CLIENT, OLD_PROTOCOLS
 from mosaik.storage import registry
 from mosaik.storage.data_dir import store_check
 from mosaik.storage.data_dir.store_check import StoreCheck
@@ -27,7 +25,6 @@ from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.golden import unpack
 from tests.planting import edits
 from tests.support.members import Members, Settings
-from tests.support.probes import discovery_of
 
 STEPS: Final = (
     r"written by mosaik 0\.12 or earlier.*`mosaik snapshot`.*majority.*0\.13\.0, run `mosaik log convert`"
@@ -189,25 +186,3 @@ async def test_old_snapshot_is_neither_listed_nor_deleted(
     (warning,) = caplog.messages
     assert_steps(warning.replace(str(Path.cwd()), ""))
     assert files() == before
-
-
-@pytest.mark.real_time
-@pytest.mark.parametrize("protocol", OLD_PROTOCOLS)
-async def test_old_client_is_told_the_whole_remedy(protocol: str) -> None:
-    async with Network("test") as node, Network("test") as old:
-        link = await discovery_of(old).dial_logged(
-            node.addresses[0], protocol, node.peer, timeout=20
-        )
-        with pytest.raises(LinkClosed) as raised:
-            await link.receive(20)
-    assert raised.value.reason == OLD_CLIENT
-
-
-@pytest.mark.real_time
-async def test_operator_names_the_guide_if_a_node_lacks_its_protocol() -> None:
-    async with (
-        Network("test") as node,
-        Operator("test", bootstrap=node.addresses, key=GroupKey.generate(), timeout=1) as operator,
-    ):
-        with pytest.raises(DialError, match=r"upgrade-from-0\.12\.md.*3ef6f40c"):
-            await operator.status()

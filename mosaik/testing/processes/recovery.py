@@ -92,8 +92,7 @@ async def read_statuses(cluster: ClusterControls) -> Sequence[Mapping[str, Any]]
 async def read_capabilities(cluster: ClusterControls) -> frozenset[Capability]:
     """Return the capabilities, such as kill safety, that the stores of all nodes declare.
 
-    A node is ignored if its store is not open, or if it runs a release before 0.14, which does not report
-    them.
+    A node is ignored if its store is not open.
     """
     declared = [each.get("capabilities") for each in await read_statuses(cluster)]
     return frozenset(Capability).intersection(*(each for each in declared if each is not None))

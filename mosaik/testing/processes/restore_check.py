@@ -54,12 +54,8 @@ async def check_restore(
     All faults must have been undone. The node is restarted for the restore only if `may_restart` is true.
     """
     statuses = {node: await node.status() for node in cluster.nodes}
-    # A node of an earlier release does not report "restored", and lacks the requests that are used here.
-    able = [node for node in cluster.nodes if "restored" in statuses[node]]
-    if not able:
-        return
     # Spare the nodes that have applied every command, and avoid an election.
-    node = min(able, key=lambda it: (not statuses[it]["restored"], statuses[it]["is_leader"]))
+    node = min(statuses, key=lambda it: (not statuses[it]["restored"], statuses[it]["is_leader"]))
     factory = partial(create_machine, node.settings["group"]["machine"])
     machine = factory()
     if not machine.supports_snapshots:
@@ -72,7 +68,7 @@ async def check_restore(
     if _has_own_snapshots(machine) and not (may_restart and (await node.status())["restored"]):
         await node.process.request("restore", timeout=timeout)
     _compare(node.name, before, await read_states(cluster.nodes, timeout))
-    has_reference = not all(status.get("restored") for status in statuses.values())
+    has_reference = not all(status["restored"] for status in statuses.values())
     # Two instances of a durable machine would share their files.
     if not has_reference and _has_own_snapshots(machine) and not may_be_durable(machine):
         commands = [each.command for each in sorted(acknowledged, key=lambda each: each.index)]

@@ -13,6 +13,8 @@ from tests.golden.previous_release.releases import PREVIOUS, git, require_previo
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
 APPENDED: dict[type[msgspec.Struct], list[str]] = {}
+#: The protocols of 0.12. The previous release does not speak them, and lists them only to refuse them.
+REMOVED = {'"mosaik/clients/2"', '"mosaik/operator/2"', '"mosaik/streams/2"'}
 
 
 def begins_with(new: Any, old: Any) -> bool:
@@ -44,7 +46,7 @@ def is_extended(sample: str) -> bool:
 def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: str) -> None:
     require_previous()
     listing = git("show", f"{PREVIOUS}:tests/golden/recorded/{name}")
-    previous = listing.splitlines()
+    previous = [line for line in listing.splitlines() if line not in REMOVED]
     current = {*(RECORDED / name).read_text("utf-8").splitlines()}
     lost = [line for line in previous if line not in current and not line.startswith("# ")]
     assert [line for line in lost if not is_extended(line)] == []

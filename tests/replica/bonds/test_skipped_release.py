@@ -117,5 +117,5 @@ async def test_client_is_told_the_whole_remedy_at_its_first_request(members: Mem
 
 async def test_operator_is_refused_the_status(members: Members) -> None:
     member = await members.start(SERVING)
-    with pytest.raises(GroupMismatch, match=r"Upgrade the client to 0\.14"):
+    with pytest.raises(GroupMismatch, match="Upgrade the client"):
         await GetStatus().run(replica_of(member.group))
