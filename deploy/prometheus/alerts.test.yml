@@ -613,22 +613,6 @@ tests:
               summary: "A retired key still opens a group or stream on a"
               description: "The node's status lists them. Finish their rotation, or close them."
 
-  - name: MosaikKeyWithoutValidator
-    interval: 15s
-    input_series:
-      - series: 'mosaik_problems{job="mosaik",instance="a",code="key_without_validator",severity="warning"}'
-        values: 1+0x100
-      - series: 'mosaik_problems{job="mosaik",instance="b",code="key_without_validator",severity="warning"}'
-        values: 1 0+0x99
-    alert_rule_test:
-      - eval_time: 10m
-        alertname: MosaikKeyWithoutValidator
-        exp_alerts:
-          - exp_labels: {job: mosaik, instance: a, code: key_without_validator, severity: warning}
-            exp_annotations:
-              summary: "A group on a has a key from a validator, but requires no ticket"
-              description: "Strangers may be able to compute its key. The node's status says how to add the validator."
-
   - name: MosaikSnapshotsFailing
     interval: 15s
     input_series:

@@ -316,14 +316,6 @@ groups:
           summary: "A retired key still opens a group or stream on {{ $labels.instance }}"
           description: "The node's status lists them. Finish their rotation, or close them."
 
-      - alert: MosaikKeyWithoutValidator
-        expr: mosaik_problems{code="key_without_validator"} > 0
-        labels:
-          severity: warning
-        annotations:
-          summary: "A group on {{ $labels.instance }} has a key from a validator, but requires no ticket"
-          description: "Strangers may be able to compute its key. The node's status says how to add the validator."
-
       - alert: MosaikSnapshotsFailing
         expr: mosaik_problems{code=~"snapshot_failed|snapshot_stalled"} > 0
         for: 15m

@@ -44,11 +44,10 @@ class Passwords:
         If they are refused, raise `StatusError` with etcd's general message. Only the member's own log gives
         the reason.
         """
-        config = self._running.config
-        if config.auth or config.keys.accepted[0].is_public:
+        if self._running.config.auth:
             text = (
-                "mosaik: a group that requires tickets, or whose key is from a validator, accepts "
-                "no passwords; use client certificates, with [etcd] client_ca_file"
+                "mosaik: a group that requires tickets accepts no passwords; use client "
+                "certificates, with [etcd] client_ca_file"
             )
             raise StatusError(Code.FAILED_PRECONDITION, text)
         try:
@@ -127,7 +126,7 @@ class Passwords:
             return None
         issuer = config.keys.find(claims.issuer)
         # The holder of a credential can compute its token without asking `log_in`.
-        if issuer is None or issuer.is_public or config.auth:
+        if issuer is None or config.auth:
             return None
         token = self._token(issuer.credential_for(encoded))
         return Pass(issuer, token, claims.caller, claims.expires or inf)

@@ -23,7 +23,6 @@ from mosaik.etcd import call, front, server
 from mosaik.etcd.messages import METHODS
 from mosaik.etcd.passwords import Passwords
 from mosaik.machines.key_value import Get
-from mosaik.replica.identity.config import GroupConfig
 from mosaik.services.server import admission
 from tests.etcd.certificates import Authority
 from tests.etcd.support import (
@@ -245,21 +244,12 @@ async def test_expiry_during_a_write_does_not_invite_a_repeat(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_tickets", [True, False])
-async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
-    authority: Authority,
-    tls: ssl.SSLContext,
-    has_tickets: bool,
-    members: Members,
-    monkeypatch: pytest.MonkeyPatch,
+async def test_group_with_tickets_accepts_no_password_or_token(
+    authority: Authority, tls: ssl.SSLContext, members: Members
 ) -> None:
-    # Only a group with a log of an earlier release has a public key and no tickets.
-    monkeypatch.setattr(GroupConfig, "is_unprotected", False)
-    key = KEY if has_tickets else GroupKey.from_validator(DatedValidator())
-    credential = GroupKey(key._secret).issue("app", role="write")
-    if has_tickets:
-        members.defaults["steps"] = lambda it: it.require_ticket(DatedValidator())
-    member = await members.start(with_front(**authority.server_only()), key=key)
+    credential = KEY.issue("app", role="write")
+    members.defaults["steps"] = lambda it: it.require_ticket(DatedValidator())
+    member = await members.start(with_front(**authority.server_only()), key=KEY)
     async with connect(etcd_address(member), tls) as client:
         with pytest.raises(Failed, match=r"^9 .* accepts no passwords"):
             await client.log_in(credential)

@@ -628,8 +628,7 @@ class GroupConfig:
         components: The inputs of the id other than the key, as text, by name.
         name: The name of a collection, or another name that was passed to `GroupKey.derive`, as the
             status and the log show it: escaped, and cut to 64 bytes. It is empty if the key was not
-            derived. It is also empty if the group `is_unprotected`, because anyone who knows the name can
-            then derive the key.
+            derived.
 
     Raises:
         ConfigError: The signature of the machine or of a validator is not a `Digest`.
@@ -648,7 +647,7 @@ class GroupConfig:
         self.keys = KeyRing(key)
         self.consensus = consensus
         self.auth = tuple(auth)
-        self.name = "" if self.is_unprotected else _shown_name(key)
+        self.name = _shown_name(key)
         if not isinstance(machine, Digest):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(
                 f"the machine's signature() must be a Digest, such as Digest('orders 1'), not {machine!r}"
@@ -658,14 +657,6 @@ class GroupConfig:
         )
         self.group_id = derive_group_id(key.lineage, self.components)
         self.family = self.group_id[-FAMILY_SIZE:]
-
-    @property
-    def is_unprotected(self) -> bool:
-        """True if anyone may be able to join: the group's key is not secret, and it requires no ticket.
-
-        A key from `GroupKey.from_validator` is not secret.
-        """
-        return not self.auth and any(key.is_public for key in self.keys.accepted)
 
     def authorize_peer(self, entry: PeerEntry, now: float) -> Expiration:
         """Check that a peer may join the group: each ticket validator must accept one of its tickets.

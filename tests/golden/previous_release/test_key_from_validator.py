@@ -1,0 +1,90 @@
+"""A collection that 0.15 runs with a key from a validator, and without a validator, needs a rebind."""
+
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench.commits import install, wrapper_of
+from bench.report import ROOT
+from tests.docs.pages import procedure
+from tests.golden.previous_release.releases import PREVIOUS, require_previous
+from tests.platforms import needs_posix
+
+_APPLICATION = """
+import asyncio, sys, mosaik
+from mosaik.collections import Dict
+from mosaik.replica.identity.config import GroupConfig
+from mosaik.tickets import Hs256, Jwt, JwtTicketBuilder
+
+ISSUER = Hs256(bytes(range(32)))
+
+def validator():
+    return Jwt.with_key(ISSUER)
+
+async def insert(step):
+    async with mosaik.Network("test", data_dir="node") as node:
+        tickets = [validator()] if "ticket" in step else []
+        if tickets:
+            node.discovery().add_ticket(JwtTicketBuilder(ISSUER).expires_in(3600).build(node.peer))
+        limits = Dict.writer(
+            node, "limits", str, int, key=mosaik.GroupKey.from_validator(validator()), tickets=tickets,
+            storage="sqlite", consensus=mosaik.ConsensusConfig(bootstrap_delay=0.1),
+        )
+        await limits.when().online()
+        await limits.insert(step, 1)
+        if step == "create":
+            await limits.group.snapshot()
+        report = await limits.group.inspect()
+        print(report.group[:10], *(each.code for each in report.problems))
+        print(*sorted(limits))
+
+if __name__ == "__main__":
+    if sys.argv[1] == "create":  # Only 0.14 created such a log.
+        GroupConfig.is_unprotected = False
+    asyncio.run(insert(sys.argv[1]))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@needs_posix("env")
+def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_documented_rebind(
+    tmp_path: Path,
+) -> None:
+    require_previous()
+    old, program = install(tmp_path, PREVIOUS), tmp_path / "auth.py"
+    program.write_text(_APPLICATION)
+
+    def run(release: Path, *arguments: str) -> list[str]:
+        command = [*wrapper_of(release), sys.executable, *arguments]
+        output = subprocess.check_output(command, cwd=tmp_path, text=True, stderr=subprocess.PIPE)
+        return output.splitlines()
+
+    def files() -> dict[Path, bytes]:
+        """Return the node's files, without the lock, which has the id of the last process."""
+        paths = (each for each in (tmp_path / "node").rglob("*") if each.name != "lock")
+        return {each: each.read_bytes() for each in paths if each.is_file()}
+
+    run(old, "auth.py", "create")
+    before = files()
+    with pytest.raises(subprocess.CalledProcessError) as refused:
+        run(ROOT, "auth.py", "refused")
+    assert "ConfigError: the collection 'limits'" in refused.value.stderr
+    assert "`mosaik log rebind --require-ticket`" in refused.value.stderr
+    assert files() == before
+
+    status, keys = run(old, "auth.py", "restart")
+    group, *problems = status.split()
+    assert "key_without_validator" in problems
+    assert keys == "create restart"
+
+    [[rebind]] = procedure("A key from a validator without a validator")
+    values = {"DIR": "node", "ID": group, "app.auth:validator": "auth:validator"}
+    run(old, "-m", *(values.get(each, each) for each in shlex.split(rebind)))
+    status, _ = run(old, "auth.py", "ticket-old")
+    assert "key_without_validator" not in status
+    _, keys = run(ROOT, "auth.py", "ticket-new")
+    assert keys == "create restart ticket-new ticket-old"
