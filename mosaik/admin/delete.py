@@ -45,7 +45,7 @@ def delete_store(
     except StorageLocked:
         raise
     except (StorageMismatch, StorageUnavailable) as error:
-        report = StoreReport(url="", corruption=str(error).replace(LEFT_UNCHANGED, ""))
+        report = StoreReport(url="", corruption=str(error).partition(LEFT_UNCHANGED)[0])
     entries: list[ManifestEntry] = []
     # No node of this release runs on a directory of an earlier format.
     with suppress(StorageMismatch):

@@ -23,7 +23,6 @@ from mosaik._util.validation import nearest
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use, using_keys
-from mosaik.storage.adapter.builtin_engine import BuiltinPlugin
 from mosaik.storage.adapter.plugin import (
     ClassPlugin,
     instance_url,
@@ -203,12 +202,6 @@ def instance_for(where: str, data_dir: Path | None) -> Storage[Any] | AsyncStora
     """Construct the custom `Storage` that a URL names. Return None if it names another kind of backend."""
     plugin, url, options = _resolve_backend(where)
     return plugin.instance(url, options, data_dir) if isinstance(plugin, ClassPlugin) else None
-
-
-def builtin_for(where: str, data_dir: Path | None) -> Storage[Any] | None:
-    """Construct the built-in SQLite, LMDB or RocksDB store that a URL names. Return None for any other."""
-    plugin, url, _ = _resolve_backend(where)
-    return plugin.instance(url, data_dir) if isinstance(plugin, BuiltinPlugin) else None
 
 
 def _resolve_backend(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.Struct]:

@@ -3,8 +3,7 @@
 Revision: 0004, only for SQLite. The database servers stay at 0003, because nodes of two releases share
 their tables.
 
-This script changes only a store without data. A node converts its own store when it starts, after it has
-checked that the store is its own and current, and `mosaik storage downgrade` converts it back.
+This script changes only a store without data. mosaik 0.15 converts a store with data when its node starts.
 """
 
 from __future__ import annotations
@@ -20,14 +19,15 @@ depends_on = None
 
 OLD_TABLES = ("mosaik_rows", "mosaik_meta", "mosaik_stores")
 NEW_TABLES = ("mosaik_entries", "mosaik_state")
+REMEDY = "start its node once under mosaik 0.15, which converts the store"
 
 
 def upgrade() -> None:
     if context.is_offline_mode():
         if context.get_starting_revision_argument():
-            raise CommandError("printed SQL would drop the store's data; start its node instead")
+            raise CommandError(f"printed SQL would drop the store's data; {REMEDY}")
     elif any(has_rows(name) for name in OLD_TABLES):
-        raise CommandError("this store holds data; start its node, which converts it")
+        raise CommandError(f"this store holds data; {REMEDY}")
     for name in OLD_TABLES:
         op.drop_table(name)
     for name in NEW_TABLES:
@@ -40,7 +40,9 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise CommandError("use `mosaik storage downgrade`, which also converts the data")
+    raise CommandError(
+        "there is no downgrade, because only mosaik 0.14 and earlier use revision 0003"
+    )
 
 
 def has_rows(name: str) -> bool:

@@ -1,5 +1,6 @@
 """What the previous release has recorded stays as it is, even if ``make golden`` is run."""
 
+import re
 from typing import Any, cast
 
 import msgspec
@@ -13,8 +14,15 @@ from tests.golden.previous_release.releases import PREVIOUS, git, require_previo
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
 APPENDED: dict[type[msgspec.Struct], list[str]] = {}
-#: The protocols of 0.12. The previous release does not speak them, and lists them only to refuse them.
-REMOVED = {'"mosaik/clients/2"', '"mosaik/operator/2"', '"mosaik/streams/2"'}
+#: The protocols of 0.12, which the previous release lists only to refuse them, and a key in 0.14's tables.
+REMOVED = {
+    '"mosaik/clients/2"',
+    '"mosaik/operator/2"',
+    '"mosaik/streams/2"',
+    r'b"mosaik.storage.Storage\0\0"',
+}
+#: The file stores that had the format of 0.14, and their archives. They were converted by 0.15, or deleted.
+_UNCONVERTED = r"release-0\.1[34]\.tar|release-0\.1[234]/(encrypted/)?(sqlite\.db|lmdb/|rocksdb/)"
 
 
 def begins_with(new: Any, old: Any) -> bool:
@@ -55,4 +63,5 @@ def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: st
 def test_stores_and_archives_of_the_previous_release_are_unchanged() -> None:
     require_previous()
     paths = "tests/golden/recorded/release-*", "tests/storage/golden/release-*"
-    assert git("diff", "--name-only", "--diff-filter=a", PREVIOUS, "--", *paths) == ""
+    changed = git("diff", "--name-only", "--diff-filter=a", PREVIOUS, "--", *paths).split()
+    assert [each for each in changed if not re.search(_UNCONVERTED, each)] == []

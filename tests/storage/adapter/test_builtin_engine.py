@@ -98,6 +98,12 @@ class SkipsOpen(SqliteLogStore[str]):
     def open(self) -> None: ...
 
 
+class FailsAfterOpen(SqliteLogStore[str]):
+    def open(self) -> None:
+        super().open()
+        raise KeyError
+
+
 class FailsBeforeClose(SqliteLogStore[str]):
     def close(self) -> None:
         raise KeyError
@@ -107,6 +113,7 @@ class FailsBeforeClose(SqliteLogStore[str]):
     ("cls", "message"),
     [
         (SkipsOpen, r"must call super\(\).open\(\)"),
+        (FailsAfterOpen, r"open\(\) raised KeyError"),
         (FailsBeforeClose, r"close\(\) raised KeyError"),
     ],
 )
@@ -261,13 +268,8 @@ def test_subclass_may_use_every_name_that_a_backend_uses_inside(
     append(used, 1)
     base: Any = type(used)
     words = {name.rpartition("__")[2] for name in dir(used)}
-    words = {word.lstrip("_") for word in words} - {
-        "",
-        "backend_use",
-        "backend_spec",
-        "abc_impl",
-        "is_protocol",
-    }
+    words = {word.lstrip("_") for word in words if not word.startswith("_backend")}
+    words -= {"", "abc_impl", "is_protocol"}
     taken = {*METHODS, "url", "path", "options", "durable", "packed", "any_thread"}
     names = {
         "connect",

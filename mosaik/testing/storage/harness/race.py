@@ -168,7 +168,7 @@ class _Race:
     @staticmethod
     def _write(writer: StoreThread, batch: Batch, previous: bytes | None) -> None:
         writer.expected_state = previous
-        writer.write_next(batch)
+        writer.write(batch)
 
     def _require_one_of(self, batches: list[Batch | None], when: str) -> None:
         """Require that the store has applied exactly one of these batches. None means no change."""

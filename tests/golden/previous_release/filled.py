@@ -1,19 +1,11 @@
-"""A store with three logs, which this release and the previous one can both write and check.
+"""A store with three logs, which this release and the previous one can both write and check."""
 
-Run as a script, it imports mosaik from ``PYTHONPATH``, so it uses only names that both releases have:
-``filled.py ACTION KIND SCHEME KEY PATH...`` prints one line for each path. KEY is a file, or empty.
-"""
-
-import os
-import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from mosaik.errors import MosaikError
-from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import (
@@ -96,30 +88,9 @@ def fill(store: Store) -> None:
     store.idle()
 
 
-def check(store: Store, last: int = LAST) -> None:
+def check(store: Store) -> None:
     assert sorted(each.group for each in store.logs()) == [each.group for each in GROUPS]
     for identity in GROUPS:
         log = store.log(identity)
-        assert (log.hard_state.term, log.last_pruned.index, log.last_id.index) == (7, PRUNED, last)
-        assert log.get_range(PRUNED + 1, last) == _entries(LogId(), last)[PRUNED:]
-
-
-def _run(action: str, kind: str, scheme: str, path: Path) -> str:
-    try:
-        store = opened(kind, scheme, path)
-    except MosaikError as error:
-        return f"refused: {error}"
-    if action == "fill":
-        fill(store)
-        os._exit(0)  # As after a kill, the write-ahead log remains.
-    with store:
-        check(store)
-        for identity in GROUPS if action == "append" else ():
-            append(store.log(identity), 1)
-    return "intact"
-
-
-if __name__ == "__main__":
-    action, kind, scheme, key, *paths = sys.argv[1:]
-    with using_keys((EncryptionKey.from_file(key),) if key else ()):
-        print(*(_run(action, kind, scheme, Path(each)) for each in paths), sep="\n")
+        assert (log.hard_state.term, log.last_pruned.index, log.last_id.index) == (7, PRUNED, LAST)
+        assert log.get_range(PRUNED + 1, LAST) == _entries(LogId(), LAST)[PRUNED:]
