@@ -6,12 +6,14 @@ import asyncio
 import pickle
 from contextlib import closing, suppress
 from math import inf
+from pathlib import Path
 from typing import Any, assert_type
 from unittest.mock import PropertyMock
 
 import msgspec
 import pytest
 
+from examples.journal import Journal
 from mosaik import Machine, command, query
 from mosaik.errors import CommandFailed, Rejected
 from mosaik.groups import importing
@@ -81,6 +83,32 @@ async def test_commands_of_groups_that_share_a_store_have_their_machines_types(
     await names.execute(Map.Insert("a", b"b"))
     await member.stop()
     assert seen == [Counter.Increment(3), Map.Insert("a", b"b")]
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+def test_commands_of_each_group_have_a_range_of_indexes_that_a_later_group_reuses(
+    tmp_path: Path, is_packed: bool
+) -> None:
+    indexes: list[int] = []
+
+    class Shared(Journal, Storage[Transfer]):
+        packed = is_packed
+
+        def write(self, batch: Batch[Transfer]) -> None:
+            indexes.extend(index for index, _ in batch.commands())
+            super().write(batch)
+
+    store, payload = Shared(str(tmp_path / "shared.db")), msgspec.msgpack.encode(Transfer(1))
+    with closing(open_storage(store, peer=PEER)) as handle:
+
+        def append_to(name: str) -> None:
+            handle.log(identity(name)).append([seal(EntryKind.COMMAND, 1, 1, 0, payload, 0)])
+
+        append_to("first")
+        append_to("second")
+        handle.log(identity("first")).delete()
+        append_to("third")
+    assert indexes == [1, 2**48 + 1, 1]
 
 
 class Tally(Machine, name="tally"):
