@@ -220,7 +220,8 @@ class StorageLocked(StorageError):
 class StorageMismatch(StorageError):
     """The store belongs to another node, another group, or the same group with other parameters.
 
-    It is also raised for a store whose format this version of mosaik does not read.
+    It is also raised for a store whose format this version of mosaik does not read, and for a new group in
+    a store that has reached its limit of logs.
 
     Attributes:
         part: The parameter that differs, among those that make up the group id, or empty if the whole store

@@ -33,7 +33,7 @@ from mosaik.storage.adapter.state_record import (
     record_checksum,
     state_codec,
 )
-from mosaik.storage.engine import Change
+from mosaik.storage.engine import Change, TooManyLogs
 from mosaik.storage.framework.format.metadata import MetadataCodec
 from mosaik.storage.framework.format.segments import segment_of_entry, split_segment
 from mosaik.storage.protocol import Batch
@@ -158,7 +158,7 @@ class _BatchBuilder:
         if log.meta or log.has_entries:
             # The store's own metadata record occupies one additional slot.
             if len(self.logs) > MAX_GROUPS:
-                raise StorageFull(f"a Storage holds at most {MAX_GROUPS} logs", url=self._url)
+                raise TooManyLogs.at(MAX_GROUPS, self._url)
             self.logs[log.key] = log
 
     def finish(self, state: State) -> State:

@@ -12,11 +12,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik.encoding.digest import short
-from mosaik.errors import CorruptEntry, StorageFull, UnexpectedStore
+from mosaik.errors import CorruptEntry, UnexpectedStore
 from mosaik.primitives.entry import Corruption, Entry
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.engine import Change, Engine
+from mosaik.storage.engine import Change, Engine, TooManyLogs
 from mosaik.storage.framework.crash_recovery import (
     describe_stale_metadata,
     has_other_voters,
@@ -151,8 +151,8 @@ class LogCatalog:
         for stored in self.with_key(identity.key):
             check_components(identity, stored, self._url)
         known = sum(map(len, (self._by_key or {}).values()))  # This includes deleted logs.
-        if known >= MAX_LOGS and (count := len(self.groups())) >= MAX_LOGS:
-            raise StorageFull(f"the store holds {count} logs, which is the limit", url=self._url)
+        if known >= MAX_LOGS and len(self.groups()) >= MAX_LOGS:
+            raise TooManyLogs.at(MAX_LOGS, self._url)
 
     def first_corrupt(self, group: bytes, index: int) -> int:
         """Return the first index of the consecutive unreadable entries that end at ``index``."""

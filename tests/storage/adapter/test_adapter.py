@@ -463,7 +463,7 @@ def test_log_beyond_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(single_entries, "MAX_GROUPS", 2)
     with opened(DictStore()) as store:
         first, _ = store.log(identity("a")), store.log(identity("b"))
-        with pytest.raises(StorageFull, match="at most 2 logs"):
+        with pytest.raises(StorageMismatch, match="limit of 2 logs"):
             store.log(identity("c"))
         first.append(entries(1))
 

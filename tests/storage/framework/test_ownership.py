@@ -11,7 +11,6 @@ import pytest
 from mosaik.encoding.digest import short
 from mosaik.errors import (
     CorruptEntry,
-    StorageFull,
     StorageMismatch,
     StorageUnavailable,
 )
@@ -210,7 +209,7 @@ def test_store_refuses_more_logs_than_watermark_holds(
     store = open_disk(disk, tmp_path)
     for name in ("a", "b"):
         store.log(identity(name))
-    with pytest.raises(StorageFull, match="holds 2 logs"):
+    with pytest.raises(StorageMismatch, match="limit of 2 logs"):
         store.log(identity("c"))
     store.log(identity("a")).delete()
     store.log(identity("c"))
