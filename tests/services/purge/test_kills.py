@@ -15,7 +15,7 @@ from tests.run import ROOT
 from tests.services.purge.dying import STEPS
 from tests.services.purge.people import BACKENDS, MARK, People, holders
 
-KILLS = [("vacuumed", "sqlite"), ("copied", "lmdb")]
+KILLS = [("drafted", "sqlite"), ("vacuumed", "sqlite"), ("copied", "lmdb")]
 if os.environ.get("MOSAIK_PURGE_KILLS") == "all":
     KILLS[:] = [(step, backend) for step, (*_, backends) in STEPS.items() for backend in backends]
 
