@@ -15,6 +15,7 @@ call of ``with_log_storage``; see `mosaik.admin.postponed_move`.
 """
 
 import errno
+from collections import defaultdict
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager, suppress
 from hashlib import blake2s
@@ -165,6 +166,22 @@ class Manifest:
         """Delete an entry that another one has superseded."""
         self._remove(self._path(entry.key, entry.machine))
 
+    def remove_unchanged(self, entries: Iterable[ManifestEntry]) -> None:
+        """Delete entries with the files beside them, except one that has changed since it was read.
+
+        The deletion is not synced.
+        """
+        beside: defaultdict[str, list[Path]] = defaultdict(list)
+        for path in self._files("", (".configured", ".copied", _NAME)):
+            beside[path.name.partition(".")[0]].append(path)
+        for entry in entries:
+            path = self._path(entry.key, entry.machine)
+            # Every write holds this lock, so a join cannot come between the comparison and the deletion.
+            with _translate_errors(path, "removed"), self._listing.lock:
+                if self._read(path) == entry:
+                    for each in (*beside[path.stem], path):
+                        each.unlink(missing_ok=True)
+
     def mark_reset(self, entry: ManifestEntry) -> None:
         """Record that a log was given up on purpose, so that its group may once start with an empty log."""
         if not entry.reset:
@@ -290,7 +307,7 @@ class Manifest:
         digest = blake2s(machine.encode(), digest_size=8).hexdigest()
         return self._directory / f"{key[:32]}-{digest}.json"
 
-    def _files(self, prefix: str, suffix: str = ".json") -> list[Path]:
+    def _files(self, prefix: str, suffix: str | tuple[str, ...] = ".json") -> list[Path]:
         listing = self._listing
         with _translate_errors(self._directory, "read"), listing.lock:
             if (stamp := self._stamp()) is None:

@@ -32,6 +32,8 @@ another location than last time. While the mark exists:
 
 Entries of earlier terms do not advance the progress either, but no leader commits by counting those.
 
+`mosaik.storage.data_dir.obsolete_entries` says when the entry of a deleted log is removed.
+
 Every method blocks. Without a data directory nothing is recorded, and only a dangling link is refused.
 """
 
@@ -45,7 +47,6 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from mosaik._system.forks import ForkSafeLock
-from mosaik._system.fs import matching
 from mosaik._util.logging import get_logger
 from mosaik._util.urls import MASK
 from mosaik.encoding.digest import short
@@ -61,11 +62,17 @@ from mosaik.primitives.membership import is_successor
 from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.data_dir.manifest import FORMAT, Manifest, ManifestEntry, MoveRecord
+from mosaik.storage.data_dir.obsolete_entries import (
+    remove_if_gone,
+    remove_obsolete_entries,
+    watermarks_in,
+)
 from mosaik.storage.data_dir.unrestored import Unrestored
 from mosaik.storage.engine import Probe
 from mosaik.storage.framework.format.watermark import Watermark
 from mosaik.storage.framework.log import GroupLog, LogHost
 from mosaik.storage.framework.pool import Store
+from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.location import location_of, same_location, shown_location
 from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import normal_url, open_storage, probe_storage
@@ -220,10 +227,8 @@ class StoreCheck:
         """Record the group's name in the data directory, after `accept`. A failure is only logged."""
         if not name or self._recorded is None:
             return
-        try:
+        with self._logging_failure():
             self._manifest.put_name(self._identity, name)
-        except StorageError as error:
-            _logger.warning("group %s: %s", short(self._identity.group), error)
 
     def record_choice(self, *, is_configured: bool) -> None:
         """Record whether the configuration, and not ``with_log_storage``, chose the log's store."""
@@ -295,6 +300,27 @@ class StoreCheck:
             self.record_choice(is_configured=False)
             self._recorded = None
 
+    def remove_entry(self, store: EngineStore) -> None:
+        """Remove the record of the log, after `release` and the log's deletion. A failure is only logged."""
+        with self._logging_failure():
+            entry = self._manifest.get(self._identity)
+            if entry is not None and entry.reset and same_location(entry.url, self._location):
+                remove_if_gone(self._manifest, store, [entry])
+
+    def remove_obsolete_entries(self, store: EngineStore) -> None:
+        """Remove the records that earlier deletions have left, after `accept`. A failure is only logged."""
+        if self._recorded is None:  # The store is volatile.
+            return
+        with self._logging_failure():
+            remove_obsolete_entries(self._manifest, store, self._location)
+
+    @contextmanager
+    def _logging_failure(self) -> Generator[None]:
+        try:
+            yield
+        except (StorageError, OSError) as error:
+            _logger.warning("group %s: %s", short(self._identity.group), error)
+
     def _entry(self) -> ManifestEntry | None:
         """Return the data directory's record of this log, or None.
 
@@ -349,6 +375,8 @@ class StoreCheck:
             raise _dangling(probe)
         else:
             self._refuse_unlisted_stores()
+            if _has_no_marks(probe.watermark):  # All its logs were deleted, with their entries.
+                _archive_watermark(probe.watermark)
 
     def _refuse_unlisted_stores(self) -> None:
         """Raise if another store in the data directory may hold this log, although no record says so.
@@ -358,9 +386,7 @@ class StoreCheck:
         data_dir = self._manifest.data_dir
         own = self._probe.watermark if self._probe is not None else None
         with _lock_of(data_dir):
-            for path in sorted(
-                [*matching(data_dir, "*.watermark"), *matching(data_dir, "*/mosaik.watermark")]
-            ):
+            for path in watermarks_in(data_dir):
                 if own is not None and path.resolve() == own.resolve():
                     continue
                 groups = _groups_with_entries(path)
@@ -484,6 +510,14 @@ def _groups_with_entries(path: Path) -> set[bytes]:
     return set()
 
 
+def _has_no_marks(path: Path | None) -> bool:
+    with suppress(StorageError):  # The error is reported when the store is opened.
+        if path is not None and (watermark := Watermark.open(path)) is not None:
+            with closing(watermark):
+                return not watermark.has_marks
+    return False
+
+
 def _has_location(url: str) -> bool:
     """Return False if a URL has neither a path nor a host, and so does not identify one store.
 
@@ -555,7 +589,7 @@ def _difference(expected: ManifestEntry, found: ManifestEntry, *, suspect: bool)
 
 
 def _archive_watermark(watermark: Path | None) -> None:
-    """Rename the file that records what a missing store had acknowledged, after its logs were reset.
+    """Rename the file that records what a missing store had acknowledged, after its logs were given up.
 
     Otherwise the new, empty store would be refused for having lost that data.
     """

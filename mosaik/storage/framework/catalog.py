@@ -111,6 +111,13 @@ class LogCatalog:
             if identity.group not in groups:
                 groups.append(bytes(identity.group))
 
+    def forget(self, identity: LogIdentity) -> None:
+        """Remove a deleted log from the cached index that `with_key` searches."""
+        if self._by_key is not None:
+            groups = self._by_key.pop(bytes(identity.key), [])
+            if others := [each for each in groups if each != identity.group]:
+                self._by_key[bytes(identity.key)] = others
+
     def segments(self, group: bytes) -> ReadSegments:
         return partial(self.engine.segments, group)
 
@@ -150,7 +157,7 @@ class LogCatalog:
         """
         for stored in self.with_key(identity.key):
             check_components(identity, stored, self._url)
-        known = sum(map(len, (self._by_key or {}).values()))  # This includes deleted logs.
+        known = sum(map(len, (self._by_key or {}).values()))  # This includes moved logs.
         if known >= MAX_LOGS and len(self.groups()) >= MAX_LOGS:
             raise TooManyLogs.at(MAX_LOGS, self._url)
 

@@ -214,3 +214,11 @@ def test_store_refuses_more_logs_than_watermark_holds(
     store.log(identity("a")).delete()
     store.log(identity("c"))
     store.close()
+
+
+def test_store_keeps_nothing_of_a_deleted_log_in_memory(disk: Disk, tmp_path: Path) -> None:
+    store = open_disk(disk, tmp_path)
+    store.log(identity("a"), bytes).delete()
+    assert not store.decoders
+    assert store.catalog._by_key == {}
+    store.close()
