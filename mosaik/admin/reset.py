@@ -12,7 +12,7 @@ whole store, so the reset fails with the commands for that, and names the groups
 
 import re
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -23,7 +23,7 @@ from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.encoding.digest import DIGEST_SIZE
-from mosaik.errors import ConfigError, CorruptEntry, StoragePoisoned
+from mosaik.errors import ConfigError, CorruptEntry, MosaikError, StoragePoisoned
 from mosaik.primitives.encryption import Keys
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry
@@ -102,6 +102,9 @@ def plan_reset(
     if report.corruption:
         raise _too_corrupt(report.corruption, remedy, report.url)
     logs, entries = _select(report, location, entries, group)
+    if manifest is not None and not (logs or entries):
+        # The URL may name the store that is to replace a lost one. Stores that exist must stay protected.
+        entries = _of_missing_stores(manifest)
     if url is None and not entries:
         raise ConfigError(f"{data_dir} records no log; check the path, or pass a store's URL")
     return ResetPlan(url, report.url, location, data_dir, logs, manifest, entries, files, remedy)
@@ -205,6 +208,15 @@ def _is_missing(url: str, data_dir: Path) -> bool:
     return bool(probe.missing) if probe is not None else is_memory_url(url)
 
 
+def _of_missing_stores(manifest: Manifest) -> list[ManifestEntry]:
+    entries, missing = manifest.entries(), set[str]()
+    for url in {each.url for each in entries}:
+        with suppress(MosaikError):  # Its backend may not be installed.
+            if _is_missing(url, manifest.data_dir):
+                missing.add(url)
+    return [each for each in entries if each.url in missing]
+
+
 def _inspect(url: str, data_dir: Path | None) -> tuple[StoreReport, Path | None]:
     """Return a report of a store's logs, and the data directory to open the store with, or None.
 
@@ -225,7 +237,7 @@ def _select(
     if prefix is None:
         # Resetting a store that the node has moved away from must not affect the store in use.
         for_store = [entry for entry in entries if same_location(entry.url, location)]
-        return [*logs.values()], for_store if logs or for_store else entries
+        return [*logs.values()], for_store if location else entries
     [group] = select_groups([*{*logs, *(bytes.fromhex(entry.group) for entry in entries)}], prefix)
     for_group = [entry for entry in entries if entry.group == group.hex()]
     if group not in logs:

@@ -15,13 +15,15 @@ these cases apart, so it stays for as long as something is left of its log:
   explains why the node does not use that store. If it is that of a missing store, the entry permits a new
   store in its place.
 
-Only an open store can be asked for its logs. So the entries of another store are removed only if no log in
-use is recorded there, which means that the node may never open that store again.
+Only an open store can be asked for its logs. So the entries of another store wait until that store is opened,
+unless the node has left that store for good: no log in use is recorded there, and the store is on a server or
+has been removed from the data directory. A missing store elsewhere may be on a volume that is not mounted.
 
 A removal is not synced. An entry that a crash brings back is removed at the next start.
 Everything here blocks.
 """
 
+import os
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from pathlib import Path
@@ -29,13 +31,11 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from mosaik._system.forks import ForkSafeLock
-from mosaik._system.fs import is_file, matching
+from mosaik._system.fs import matching
 from mosaik.errors import ConfigError
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry
-from mosaik.storage.engine import Layout
 from mosaik.storage.framework.format.watermark import Mark, Watermark
 from mosaik.storage.framework.maintenance import list_groups
-from mosaik.storage.framework.open import SidecarFiles
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.location import same_location
 from mosaik.storage.url import StorageURL
@@ -67,10 +67,9 @@ def remove_obsolete_entries(manifest: Manifest, store: EngineStore, location: st
     in_use = {each.url for each in entries if not each.reset}
     others = urls - own if is_first else set[str]()
     unused = {url for url in others if not any(same_location(url, each) for each in in_use)}
-    chosen = own | unused
+    chosen = own | {url for url in unused if not _may_have_files(url, manifest.data_dir)}
     if found := [each for each in entries if each.reset and each.url in chosen]:
-        marked = _marked_groups(path for url in unused for path in _watermarks_beside(url))
-        remove_if_gone(manifest, store, [each for each in found if each.group not in marked])
+        remove_if_gone(manifest, store, found)
 
 
 def remove_if_gone(manifest: Manifest, store: EngineStore, entries: list[ManifestEntry]) -> None:
@@ -89,12 +88,9 @@ def _marked_groups(paths: Iterable[Path]) -> set[str]:
     return groups
 
 
-def _watermarks_beside(url: str) -> list[Path]:
-    """Return the watermarks at the path of a local store, without loading its backend."""
+def _may_have_files(url: str, data_dir: Path) -> bool:
+    """Return False for a store on a server, or one that is certainly gone from the data directory."""
     with suppress(ConfigError):  # The store is on a server.
         if (path := StorageURL.parse(url).file_path()) is not None:
-            places = [path, path.resolve()]
-            files = [SidecarFiles.of(each, layout) for each in places for layout in Layout]
-            files += map(SidecarFiles.beside, places)
-            return [each.watermark for each in files if is_file(each.watermark)]
-    return []
+            return path.parent.resolve() != data_dir.resolve() or os.path.lexists(path)
+    return False

@@ -97,25 +97,50 @@ def test_record_stays_while_an_old_store_in_the_data_directory_holds_the_log(nod
     assert add(node, "sqlite") == 1
 
 
+@pytest.mark.parametrize("is_unmounted", [False, True])
 def test_record_of_a_reset_stays_until_its_missing_store_is_replaced(
-    node: Path, tmp_path: Path
+    node: Path, tmp_path: Path, is_unmounted: bool
 ) -> None:
     """The watermark that remains of that store would refuse a new one."""
-    outside = f"sqlite://{to_url_path(tmp_path)}/outside.db"
+    volume, away = tmp_path / "volume", tmp_path / "away"
+    outside = f"sqlite://{to_url_path(volume)}/outside.db"
     add(node, outside)
     add(node, "sqlite", key=OTHER_KEY)
-    (tmp_path / "outside.db").unlink()
+    (volume / "outside.db").unlink()
     assert main(["log", "reset", outside, "--data-dir", str(node), "--yes"]) == 0
+    if is_unmounted:
+        volume.rename(away)
     assert add(node, "sqlite", key=OTHER_KEY) == 2
+    if is_unmounted:
+        away.rename(volume)
     assert add(node, outside) == 1
 
 
-def test_record_of_a_reset_stays_while_the_store_holds_the_empty_log(node: Path) -> None:
+@pytest.mark.parametrize("joined", ["sqlite", "lmdb"])
+def test_record_of_a_reset_stays_while_the_store_holds_the_empty_log(
+    node: Path, joined: str
+) -> None:
     """A purge would take a log without a record for a stale copy."""
+    require(joined)
     add(node, "sqlite")
     assert main(["log", "reset", "sqlite", "--data-dir", str(node), "--yes"]) == 0
-    add(node, "sqlite", key=OTHER_KEY)
+    add(node, joined, key=OTHER_KEY)
     assert sorted(each.reset for each in Manifest(node).entries()) == [False, True]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_reset_of_a_store_without_logs_keeps_the_check_of_another_store(
+    node: Path, is_removed: bool
+) -> None:
+    require("lmdb")
+    add(node, "sqlite", key=OTHER_KEY)
+    delete(node, "lmdb")
+    if is_removed:
+        shutil.rmtree(node / "lmdb")
+    main(["log", "reset", "lmdb", "--data-dir", str(node), "--yes"])
+    for each in node.glob("sqlite.db*"):
+        each.unlink()
+    assert "there is no store" in refusal(node, "sqlite", key=OTHER_KEY).found
 
 
 def test_record_that_a_join_has_renewed_meanwhile_is_not_removed(node: Path) -> None:
