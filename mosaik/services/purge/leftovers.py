@@ -179,7 +179,8 @@ class _Search:
         if _WITHOUT_VALUES.fullmatch(name) or is_of_other:
             return True
         if path.suffix == ".lock":
-            return exists(path.with_suffix(".watermark"))
+            # A built-in store within a wrapper has a lock of its own, beside the wrapper's watermark.
+            return any(exists(path.with_suffix(it)) for it in (".watermark", ".mosaik.watermark"))
         # The snapshot store lists these names itself, and deletes its partial files.
         stored = path.name.partition(PARTIAL)[0]
         return (

@@ -12,10 +12,12 @@ from mosaik.machines import Counter
 from mosaik.replica.service import PlannedReopen
 from mosaik.services.purge import leftovers
 from mosaik.services.purge.member import Purger
+from mosaik.storage import SqliteLogStore
 from mosaik.testing.faults import DiskFaults, write_faults
 from tests.planting import edits
 from tests.services.purge.backends import backed_up_to, on, store_and_delete
 from tests.services.purge.people import BACKENDS, MARK, People, holders
+from tests.storage.adapter.stores import Wrapper
 from tests.support.fakes import fast
 from tests.support.members import AnyGroup, Member, Members
 from tests.support.probes import replica_of
@@ -51,6 +53,15 @@ async def test_ordinary_node_has_no_leftovers_after_a_restart(
     group = await member.restart()
     assert not (await group.purge()).obstacles
     assert not holders(tmp_path)
+
+
+async def test_lock_of_a_wrapped_store_is_no_leftover(members: Members, tmp_path: Path) -> None:
+    inner = SqliteLogStore(tmp_path / "node" / "sqlite.db")
+    wrapper = Wrapper(inner)
+    vars(wrapper).update(path=inner.path, rewrite=inner.rewrite)
+    member = await members.start(directory=tmp_path / "node", storage=wrapper, machine=People)
+    await store_and_delete(members)
+    assert (await member.group.purge()).is_complete
 
 
 async def test_each_unknown_file_is_named_and_kept(members: Members, tmp_path: Path) -> None:
