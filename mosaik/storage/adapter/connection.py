@@ -24,6 +24,12 @@ import msgspec
 
 from mosaik.storage.protocol import Batch
 
+#: What a subclass is told if the base class does not get the batch that mosaik has passed to ``write``.
+BATCH_RULE: Final = (
+    "write() must pass the batch that it receives to super().write(). To change batches, override "
+    "read() too"
+)
+
 
 class Connection(ABC):
     """The open database of a built-in store, or the table of a store in memory.
@@ -31,6 +37,7 @@ class Connection(ABC):
     Attributes:
         is_open: The constructor has succeeded, and `close` has not been called.
         is_serving: mosaik is using the store, so only mosaik may close it.
+        expected_batch: The batch that mosaik is passing to the store's ``write``, or None between such calls.
         last_batch: The last batch that was committed.
         failure: What a commit has raised, unless that was `StorageFull`. All later commits raise it too.
     """
@@ -38,6 +45,7 @@ class Connection(ABC):
     def __init__(self) -> None:
         self.is_open = False
         self.is_serving = False
+        self.expected_batch: Batch[Any] | None = None
         self.last_batch: Batch[Any] | None = None
         self.failure: BaseException | None = None
 

@@ -204,6 +204,28 @@ def test_write_that_misreports_the_commit_poisons_the_store(
         assert str(caught.value).count(caught.value.url) == 1
 
 
+@pytest.mark.parametrize("part", ["entries", "state"])
+def test_write_that_changes_the_bytes_is_refused_before_it_overwrites_data(
+    tmp_path: Path, part: str
+) -> None:
+    def reverses(write: Write, batch: Batch[str]) -> None:
+        changed = {
+            "entries": [(index, data[::-1]) for index, data in batch.entries],
+            "state": batch.state[::-1],
+        }
+        write(msgspec.structs.replace(batch, **{part: changed[part]}))
+
+    observer = Observer(tmp_path / "log")
+    with closing(open_storage(observer, peer=PEER)) as store:
+        log = store.log(identity())
+        log.append(entries(3))
+        observer.hook = reverses
+        with pytest.raises(StoragePoisoned, match="must pass the batch"):
+            log.truncate(3)  # It writes the first two entries again.
+    with open_storage(SqliteLogStore(tmp_path / "log"), peer=PEER) as store:
+        assert store.log(identity()).get_range(1, 3) == entries(3)
+
+
 def test_subclass_that_skips_the_base_constructor_is_told_to_call_it() -> None:
     class Forgetful(SqliteLogStore[str]):
         def __init__(self) -> None:
@@ -277,6 +299,7 @@ def test_subclass_may_use_every_name_that_a_backend_uses_inside(
         "sync",
         "describe",
         "db",
+        "_backend",
         *words,
         *(f"_{word}" for word in words),
     } - taken
