@@ -177,6 +177,7 @@ def test_store_that_0_15_cannot_convert_is_recognized_and_replaced_as_the_guide_
     url = shlex.split(copy)[4].replace("DIR", str(tmp_path / "2")) if can_copy else "sqlite"
     for line in () if can_copy else replace:
         command(f"{line} --yes").check_returncode()
+    assert (tmp_path / "2" / "converted.db").exists() == can_copy
     repaired = start(previous, url)
     assert _KEEPS_OLD not in repaired.stderr
     if can_copy:
