@@ -86,7 +86,8 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """A summary of a store. Ids are in hex.
 
     ``url`` has no password. ``corruption`` says why it could not be opened, and is empty if it could.
-    ``size`` is in bytes, or None if unknown.
+    ``size`` is in bytes, or None if unknown. ``packed`` says whether a `Storage` holds many entries in each
+    value. It is None for the backends on a database server.
     """
 
     url: str
@@ -94,6 +95,7 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     store: str = ""
     engine: str = ""
     size: int | None = None
+    packed: bool | None = None
     capabilities: tuple[str, ...] = ()
     settings: Mapping[str, str] = {}
     logs: tuple[StoredLogReport, ...] = ()
@@ -127,6 +129,7 @@ def _store_report(store: EngineStore, manifest: Manifest | None) -> StoreReport:
         store=metadata.store.hex(),
         engine=description.engine,
         size=store.size(),
+        packed=None if store.adapter is None else store.adapter.is_packed,
         capabilities=tuple(sorted(description.capabilities)),
         settings=description.settings,
         logs=tuple(

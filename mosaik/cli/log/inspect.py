@@ -64,6 +64,7 @@ def _store_fields(report: StoreReport) -> _Fields:
         ("id", report.store),  # A "store id" belongs to a log, and is part of its replica.
         ("engine", report.engine),
         ("size", "unknown" if report.size is None else format_size(report.size)),
+        *([] if report.packed is None else [("packed", "yes" if report.packed else "no")]),
         ("capabilities", ", ".join(report.capabilities) or "none"),
         ("settings", ", ".join(f"{name}={value}" for name, value in report.settings.items())),
         ("logs", len(report.logs)),

@@ -138,10 +138,9 @@ class Wrapper(Storage):
 
 
 class Recorder(Wrapper):
-    """Also records the calls. It is as fast as the built-in store within it."""
+    """Also records the calls. It is packed, like the built-in store within it."""
 
     packed = True
-    any_thread = True
 
     def __init__(self, inner: Storage[Any]) -> None:
         super().__init__(inner)

@@ -29,10 +29,12 @@ from mosaik.errors import (
     StoragePoisoned,
     StorageUnavailable,
 )
+from mosaik.machines import Counter
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import (
     Batch,
     Capability,
+    SqliteLogStore,
     Storage,
     Store,
     list_backends,
@@ -42,11 +44,14 @@ from mosaik.storage import (
 from mosaik.storage.adapter import single_entries
 from mosaik.storage.adapter.state_record import WINDOW
 from mosaik.storage.guarantees import WITH_PLAIN_SYNC
+from mosaik.storage.protocol import METHODS
 from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
 from tests.platforms import needs_posix
 from tests.storage.adapter.stores import DictStore, KeepsItsLock, NeverSyncs
 from tests.storage.backends.example_plugin import ROOT
 from tests.storage.support import OTHER, PEER, entries, identity
+from tests.support.members import Members
+from tests.support.probes import replica_of
 from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
 
@@ -306,6 +311,29 @@ def test_deleted_file_is_refused_by_its_watermark(tmp_path: Path) -> None:
     (tmp_path / "journal").unlink()
     with pytest.raises(CorruptEntry, match="the store is empty"):
         opened(store)
+
+
+@pytest.mark.parametrize("base", [Journal, SqliteLogStore])
+async def test_node_makes_every_call_on_one_thread_even_if_the_store_sets_any_thread(
+    members: Members, base: Any, tmp_path: Path
+) -> None:
+    calls: set[tuple[str, threading.Thread]] = set()
+
+    def recording(name: str) -> Any:
+        def method(self: object, *arguments: object) -> object:
+            calls.add((name, threading.current_thread()))
+            return getattr(base, name, lambda _: 0)(self, *arguments)
+
+        return method
+
+    methods = {name: recording(name) for name in (*METHODS, "size")}
+    store = type("Threaded", (base,), {"any_thread": True, **methods})(str(tmp_path / "log"))
+    member = await members.start(storage=store)
+    await member.group.execute(Counter.Increment(1))
+    replica_of(member.group).opened.store.size()
+    await member.stop()
+    assert {name for name, _ in calls} == {*methods}
+    assert len({thread for _, thread in calls}) == 1
 
 
 def test_other_node_is_refused_and_writes_nothing() -> None:

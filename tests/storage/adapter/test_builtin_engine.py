@@ -292,7 +292,7 @@ def test_subclass_may_use_every_name_that_a_backend_uses_inside(
     words = {name.rpartition("__")[2] for name in dir(used)}
     words = {word.lstrip("_") for word in words if not word.startswith("_backend")}
     words -= {"", "abc_impl", "is_protocol"}
-    taken = {*METHODS, "url", "path", "options", "durable", "packed", "any_thread"}
+    taken = {*METHODS, "url", "path", "options", "durable", "packed"}
     names = {
         "connect",
         "commit",
