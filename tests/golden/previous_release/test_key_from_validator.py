@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.commits import install, wrapper_of
+from bench.commits import wrapper_of
 from bench.report import ROOT
 from tests.docs.pages import procedure
-from tests.golden.previous_release.releases import PREVIOUS, require_previous
 from tests.platforms import needs_posix
 
 _APPLICATION = """
@@ -52,10 +51,10 @@ if __name__ == "__main__":
 @pytest.mark.timeout(600)
 @needs_posix("env")
 def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_documented_rebind(
+    previous: Path,
     tmp_path: Path,
 ) -> None:
-    require_previous()
-    old, program = install(tmp_path, PREVIOUS), tmp_path / "auth.py"
+    program = tmp_path / "auth.py"
     program.write_text(_APPLICATION)
 
     def run(release: Path, *arguments: str) -> list[str]:
@@ -68,7 +67,7 @@ def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_document
         paths = (each for each in (tmp_path / "node").rglob("*") if each.name != "lock")
         return {each: each.read_bytes() for each in paths if each.is_file()}
 
-    run(old, "auth.py", "create")
+    run(previous, "auth.py", "create")
     before = files()
     with pytest.raises(subprocess.CalledProcessError) as refused:
         run(ROOT, "auth.py", "refused")
@@ -76,15 +75,15 @@ def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_document
     assert "`mosaik log rebind --require-ticket`" in refused.value.stderr
     assert files() == before
 
-    status, keys = run(old, "auth.py", "restart")
+    status, keys = run(previous, "auth.py", "restart")
     group, *problems = status.split()
     assert "key_without_validator" in problems
     assert keys == "create restart"
 
     [[rebind]] = procedure("A key from a validator without a validator")
     values = {"DIR": "node", "ID": group, "app.auth:validator": "auth:validator"}
-    run(old, "-m", *(values.get(each, each) for each in shlex.split(rebind)))
-    status, _ = run(old, "auth.py", "ticket-old")
+    run(previous, "-m", *(values.get(each, each) for each in shlex.split(rebind)))
+    status, _ = run(previous, "auth.py", "ticket-old")
     assert "key_without_validator" not in status
     _, keys = run(ROOT, "auth.py", "ticket-new")
     assert keys == "create restart ticket-new ticket-old"

@@ -3,11 +3,12 @@
 import asyncio
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, chdir, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from bench.commits import install, wrapper_of
+from bench.commits import wrapper_of
 from bench.report import ROOT
 from mosaik import Operator
 from mosaik.errors import GroupError
@@ -15,7 +16,6 @@ from mosaik.testing import Cluster, ClusterNode
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import log_of
 from tests.golden.previous_release.machines import Ledger, read_tokens
-from tests.golden.previous_release.releases import PREVIOUS, require_previous
 from tests.platforms import needs_posix
 from tests.waiting import until
 
@@ -25,12 +25,6 @@ pytestmark = [
     pytest.mark.timeout(900),
     needs_posix("env"),
 ]
-
-
-@pytest.fixture
-def old(tmp_path: Path) -> Path:
-    require_previous()
-    return install(tmp_path, PREVIOUS)
 
 
 async def start(releases: Iterable[tuple[ClusterNode, Path]]) -> None:
@@ -56,7 +50,7 @@ async def lead(cluster: Cluster, node: ClusterNode) -> None:
 
 
 async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(
-    tmp_path: Path, old: Path
+    tmp_path: Path, previous: Path
 ) -> None:
     def tokens() -> list[int]:
         return [token for used in read_tokens(tmp_path).values() for token, _ in used]
@@ -83,7 +77,7 @@ async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(
         async with operator_of(cluster) as operator:
             for node in first, second:
                 await operator.snapshot(node.address)
-        await start([(last, old)])
+        await start([(last, previous)])
         await lead(cluster, last)
         await second.stop(timeout=TIMEOUT)
         await start([(second, ROOT)])
@@ -92,9 +86,9 @@ async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(
         assert "not the expected file" not in log_of(second)
 
         # A new cluster of both releases, once with each of them as the proposer.
-        for proposer, others in (old, ROOT), (ROOT, old):
+        for proposer, others in (previous, ROOT), (ROOT, previous):
             await cluster.kill()
-            earlier = len(tokens())
+            has_more = partial(lambda earlier: len(tokens()) > earlier, len(tokens()))
             await start([(first, proposer), (second, others), (last, others)])
-            await until(lambda earlier=earlier: len(tokens()) > earlier, TIMEOUT)
+            await until(has_more, TIMEOUT)
         assert tokens() == sorted({*tokens()})

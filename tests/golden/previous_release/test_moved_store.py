@@ -8,10 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.commits import install
 from mosaik.storage.data_dir.store_check import StoreCheck
 from tests.admin.move.nodes import start
-from tests.golden.previous_release.releases import PREVIOUS, require_previous
 from tests.planting import skips
 from tests.storage.durability.restarts import KEY, OTHER_KEY, quick
 from tests.storage.stores import require
@@ -44,11 +42,10 @@ for key in keys:
 
 @pytest.mark.slow
 def test_previous_release_accepts_only_the_moved_store(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    previous: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    require_previous()
     require("lmdb")
-    node, release = tmp_path / "node", install(tmp_path, PREVIOUS)
+    node = tmp_path / "node"
     start(node, "lmdb")
     shutil.copytree(node / "lmdb", tmp_path / "stale")
     skips(StoreCheck.refresh).plant(monkeypatch)  # As if the node crashed.
@@ -59,9 +56,9 @@ def test_previous_release_accepts_only_the_moved_store(
     OTHER_KEY.write_file(other_key := str(tmp_path / "other.key"))
     times = json.dumps({name: getattr(quick(), name) for name in quick().components})
     command = [sys.executable, "-c", _PROGRAM, str(node), times, key, other_key]
-    output = subprocess.check_output(command, cwd=release, text=True, timeout=300)
+    output = subprocess.check_output(command, cwd=previous, text=True, timeout=300)
     module, found, *counts = output.splitlines()
-    assert Path(module).is_relative_to(release)
+    assert Path(module).is_relative_to(previous)
     assert "older copy" in found
     assert counts == ["3", "2"]
     assert start(node, "sqlite", "lmdb") == [4, 3]

@@ -9,19 +9,12 @@ from typing import Any
 
 import pytest
 
-from bench.commits import install, wrapper_of
+from bench.commits import wrapper_of
 from mosaik import Network
-from tests.golden.previous_release.releases import PREVIOUS, require_previous
 from tests.streams import releases
 from tests.streams.releases import KEY, Second, Third
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
-
-
-@pytest.fixture(scope="module")
-def previous(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    require_previous()
-    return install(tmp_path_factory.mktemp("previous"), PREVIOUS)
 
 
 @asynccontextmanager

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.commits import install, wrapper_of
+from bench.commits import wrapper_of
 from bench.report import ROOT
 from mosaik import Client, Operator, __version__
 from mosaik.machines import Counter
@@ -16,7 +16,6 @@ from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import log_of
-from tests.golden.previous_release.releases import PREVIOUS, require_previous
 from tests.platforms import needs_posix
 from tests.tickets.forge import ES
 from tests.waiting import until
@@ -35,9 +34,9 @@ async def renew_ticket(node: ClusterNode) -> None:
 
 
 @pytest.mark.timeout(600)
-async def test_rolling_upgrade_with_renewed_tickets_fails_no_write(tmp_path: Path) -> None:
-    require_previous()
-    old = install(tmp_path, PREVIOUS)
+async def test_rolling_upgrade_with_renewed_tickets_fails_no_write(
+    previous: Path, tmp_path: Path
+) -> None:
     ES.verifying_key().write_file(tmp_path / "issuer.pub")
     cluster = Cluster(tmp_path, machine="mosaik.machines:Counter", wrapper=wrapper_of(Path()))
     for node in cluster:
@@ -86,7 +85,7 @@ async def test_rolling_upgrade_with_renewed_tickets_fails_no_write(tmp_path: Pat
         await until(lambda: acknowledged > goal, TIMEOUT)
 
     try:
-        with chdir(old):
+        with chdir(previous):
             await asyncio.gather(*(node.start(timeout=TIMEOUT) for node in cluster))
         await asyncio.gather(*map(renew_ticket, cluster))
         async with client, operator, asyncio.TaskGroup() as tasks:
