@@ -27,7 +27,7 @@ COSTS: Final = Path(__file__).with_name("costs.txt")
 #: The limit of each test whose id starts with this text. The longest match counts.
 LIMITS: Final = {
     "tests/": 1.0,
-    # Every rule of consensus.
+    # The planted bugs of every rule of consensus.
     "tests/consensus/": inf,
     # The conformance kit and the kills, on every backend.
     "tests/replica/snapshots/test_kills.py": inf,

@@ -10,7 +10,6 @@ from tests.simulation.core import Violation
 PLANTED = [(rule, bug) for rule in RULES for bug in rule.bugs]
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
 def test_scenario_passes_on_correct_core(rule: Rule) -> None:
     rule.scenario()

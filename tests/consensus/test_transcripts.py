@@ -11,7 +11,6 @@ from tests.consensus.transcript import render
 TRANSCRIPTS = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)
 def test_transcript_matches_recorded_output(path: Path, pytestconfig: pytest.Config) -> None:
     recorded = path.read_text()

@@ -6,6 +6,7 @@ from msgspec import structs
 
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import follower
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.hard_state import LogId
 from tests.consensus.rules.helpers import core_of, do, group, inject
 from tests.consensus.rules.rule import rule
@@ -122,6 +123,27 @@ def follower_acknowledges_only_matching_entries() -> None:
     prev_log = LogId(before.term, before.index, before.checksum)
     answer = reply(transcript, 2, 3, heartbeat(2, prev_log, 2))
     assert (answer.success, answer.match_index) == (True, 2)
+
+
+@rule(
+    "a follower forgets how far its log matches when the same leader is elected again (§3.5)",
+    bug("it remembers", edits(Core.advance_term, "self._forget_leader_match()", "pass")),
+)
+def reelected_leader_must_match_again() -> None:
+    """n1 sends an entry to n3 alone, crashes before it has stored it, and is elected with another there."""
+    transcript = group(1, 2, 3, 4, 5)
+    do(transcript, "submit 1 first", "deliver")
+    third = core_of(transcript, 3)
+    shared = third.log.last
+    do(transcript, "submit 1 a", "deliver 1>3 persist=3", "drop all", "cut 3/1,2,4,5")
+    do(transcript, "unbond 1 3", "crash 1", "drop all")
+    do(transcript, "start 1", "bond 1 2 4 5", "campaign 1", "deliver")
+    first = core_of(transcript, 1)
+    assert (first.is_leader, first.commit_index) == (True, third.log.last.index)
+    assert (third.leader_id, third.term) == (first.me, 1)
+    do(transcript, "heal", "bond 1 3", "drop all")
+    answer = reply(transcript, 1, 3, heartbeat(first.term, shared, first.commit_index))
+    assert answer.match_index == third.commit_index == shared.index
 
 
 @rule(

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from mosaik.consensus.messages import ClusterInfo, CommandStatus
+from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.membership import Configuration
-from tests.consensus.rules.helpers import core_of, do, group, inject
+from tests.consensus.rules.helpers import core_of, do, group, inject, matching
 from tests.consensus.rules.rule import rule
 from tests.planting import bug, edits
 
@@ -100,3 +101,18 @@ def truncated_abandon_lets_cluster_continue() -> None:
     assert not core.is_abandoning
     assert core.cluster_id == core_of(transcript, 2).cluster_id
     assert core.commit_index == core_of(transcript, 2).commit_index > 2
+
+
+@rule(
+    "a truncated configuration gives way to the previous one, whose majority is needed again (§4.1)",
+    bug("it stays in force", edits(Core.truncate, "self._read_configuration()", "pass")),
+)
+def truncated_configuration_is_not_in_force() -> None:
+    """Only n1 has the removal of n3. If it kept that configuration, it would never ask n3 for a vote."""
+    transcript = group(1, 2, 3)
+    do(transcript, "remove 1 3", "deliver persist=1 1>2 persist=2 2>1 persist=1", "drop all")
+    assert len(core_of(transcript, 1).configuration.voters) == 2
+    do(transcript, "crash 1", "campaign 2", "deliver", "start 1", "bond all", "run 1")
+    assert core_of(transcript, 1).log.last == core_of(transcript, 2).log.last
+    lines = do(transcript, "crash 2", "campaign 1", "deliver")
+    assert matching(lines, "n1 is leader"), lines
