@@ -8,7 +8,12 @@ suspect tail (`corrupt_tail`). But a leader can send them again only if another 
 
 So an entry is committed only when a *trusted* voter is among those that store it (`raft.leader`): one that is
 durable and whose store has not failed. Every acknowledgement says whether the store is trusted. If no voter
-is, nothing can ever be committed, and the replica stops.
+is, nothing can ever be committed, and the replica stops. It does so only if no voter has reported a longer
+log. Otherwise its configuration may be an old one, and a later one may have a trusted voter.
+
+The leader never removes the last trusted voter. The removal waits until another voter has a trusted store, or
+the untrusted voters have left. A leader that wants to leave may therefore hand over to that voter, even though
+the voter has asked to leave too.
 """
 
 from mosaik.consensus.messages import Status
@@ -23,9 +28,9 @@ def on_status(core: Core, sender: Replica, status: Status) -> None:
 
     The record is kept after the peer disconnects, so that a peer that has already stopped still counts.
     """
-    core.sync_failure.peers.discard(sender.peer)
+    core.sync_failure.peers.pop(sender.peer, None)
     if status.untrusted:
-        core.sync_failure.peers.add(sender.peer)
+        core.sync_failure.peers[sender.peer] = status.last
 
 
 def require_trusted_voter(core: Core) -> None:
@@ -37,8 +42,16 @@ def require_trusted_voter(core: Core) -> None:
     # With a suspect tail, the replica may not know the current voters.
     if not state.remedy or core.suspect or not core.configuration.voters:
         return
-    if not durable_voters(core.configuration, state.peers | {core.me.peer}):
+    if not durable_voters(core.configuration, {*state.peers, core.me.peer}) and not _is_behind(
+        core
+    ):
         raise StoragePoisoned(
             "a write to this node's store failed, and the store does not declare that it survives a failed "
             f"sync. No voter has a trusted store, so a power loss could undo new commands. {state.remedy}"
         )
+
+
+def _is_behind(core: Core) -> bool:
+    """Return True if an untrusted voter has reported entries that this log lacks. They may change the voters."""
+    ends, last = core.sync_failure.peers, core.log.last_cursor
+    return any(last.is_behind(ends.get(voter.peer, last)) for voter in core.configuration.voters)

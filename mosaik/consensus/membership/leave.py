@@ -25,6 +25,7 @@ from mosaik.consensus.inputs import Leave
 from mosaik.consensus.membership import join, reconfigure
 from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, LeaveReply, LeaveRequest, Status
 from mosaik.consensus.raft import transfer
+from mosaik.consensus.raft.leader import is_untrusted
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Member, Replica, Role
 
@@ -216,7 +217,8 @@ def _has_whole_log(core: Core, learner: Member) -> bool:
 def _eligible_learners(core: Core) -> list[Member]:
     """Return the members without a vote that may take over from the only voter when that voter leaves.
 
-    They must have replied recently. After the promotion, nothing commits without the new voter.
+    They must have replied recently. After the promotion, nothing commits without the new voter. So its
+    store must be trusted, too.
     """
     since = core.now - core.parameters.election_timeout
     return [
@@ -224,6 +226,7 @@ def _eligible_learners(core: Core) -> list[Member]:
         for member in core.configuration.members
         if member.role is Role.LEARNER
         and reconfigure.can_promote(core, member)
+        and not is_untrusted(core, member.replica)
         and (progress := core.leader.progress.get(member.replica)) is not None
         and progress.last_heard >= since
     ]
@@ -237,7 +240,7 @@ def _may_durable_learner_return(core: Core) -> bool:
     since = core.now - 2 * core.parameters.election_timeout
     return any(
         member.role is Role.LEARNER
-        and not (member.volatile or member.observer)
+        and not (member.volatile or member.observer or is_untrusted(core, member.replica))
         and core.leader.progress[member.replica].last_heard >= since
         for member in core.configuration.members
     )

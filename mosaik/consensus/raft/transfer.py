@@ -15,6 +15,7 @@ from typing import Final
 from mosaik.consensus.effects import Done, Refused
 from mosaik.consensus.inputs import PeerLag, TransferLeadership
 from mosaik.consensus.messages import TimeoutNow
+from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
 
@@ -94,7 +95,9 @@ def on_peer_lag(core: Core, item: PeerLag) -> None:
 
 
 def _is_leaving(core: Core, replica: Replica) -> bool:
-    return replica in core.reconfigure.removals
+    """Return True if a voter is about to be removed. The last one with a trusted store has to stay."""
+    is_requested = replica in core.reconfigure.removals
+    return is_requested and leader.keeps_trusted_voter(core, replica, core.configuration.voters)
 
 
 def _last_failure(core: Core, target: Replica) -> float:

@@ -47,12 +47,12 @@ class SyncFailureState:
     """Which members' stores have had a failed sync, and so may lose later writes in a power loss.
 
     Such a store is called untrusted. `remedy` is the advice for the operator if this replica's store is
-    untrusted, and otherwise empty. `peers` are the peers whose latest status says that theirs is. Owned by
-    `faults.sync_failure`.
+    untrusted, and otherwise empty. `peers` has each peer whose latest status says that theirs is, with the
+    end of its log in that status. Owned by `faults.sync_failure`.
     """
 
     remedy: str = ""
-    peers: set[bytes] = field(default_factory=set[bytes])
+    peers: dict[bytes, Cursor] = field(default_factory=dict[bytes, Cursor])
 
 
 @dataclass(slots=True)

@@ -84,7 +84,9 @@ def uses_tokens_as_nonces(patch: pytest.MonkeyPatch) -> None:
         if core.is_leader or core.leader_id is None:
             original(core, token)
             return
-        core.reads.forwarded[token] = ForwardedRead(token, core.leader_id, core.lease_now)
+        core.reads.forwarded[token] = ForwardedRead(
+            token, core.leader_id, core.term, core.lease_now
+        )
         core.send(core.leader_id, ReadIndex(token))
 
     original = read_index.on_read

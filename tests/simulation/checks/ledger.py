@@ -11,7 +11,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.membership import BootstrapProposal, Replica
+from mosaik.primitives.membership import (
+    BootstrapProposal,
+    Configuration,
+    Replica,
+    configuration_codec,
+)
 from tests.simulation.checks.release import Release
 from tests.simulation.checks.violation import Property, Violation
 
@@ -79,6 +84,14 @@ class ClusterLedger:
     has_command: bool = False
     dead: bool = False
     abandoned_for: bytes | None = None
+
+    @property
+    def configuration(self) -> Configuration:
+        """The newest committed configuration, or else the one that was proposed at the bootstrap."""
+        for entry in reversed(self.committed):
+            if entry.kind is EntryKind.CONFIG:
+                return configuration_codec.decode(entry.payload)
+        return self.proposal.initial_config if self.proposal is not None else Configuration()
 
     @property
     def name(self) -> str:

@@ -28,6 +28,8 @@ class PlainStore:
             acknowledged but can no longer be read.
         suspect_term: The highest term of any such entry.
         unreadable: The entries after the last readable one. Repair may make them readable again.
+        synced: None while the store is trusted. After a failed sync, the last index that survives a
+            power loss.
     """
 
     def __init__(self, store_id: bytes) -> None:
@@ -38,6 +40,7 @@ class PlainStore:
         self.suspect = 0
         self.suspect_term = 0
         self.unreadable: list[Entry[Any]] = []
+        self.synced: int | None = None
 
     @classmethod
     def read(cls, log: GroupLog[Any]) -> PlainStore:
@@ -98,6 +101,16 @@ class PlainStore:
         self.suspect_term = max(self.suspect_term, self.tail.term)
         self.entries = self.entries[: from_index - self.last_pruned.index - 1]
 
+    @property
+    def is_trusted(self) -> bool:
+        """Whether no sync has failed."""
+        return self.synced is None
+
+    def fail_sync(self) -> None:
+        """Make the store untrusted: a power loss may drop all entries that are written from now on."""
+        if self.synced is None:
+            self.synced = self.last
+
     def discard_covered(self) -> None:
         """Prune all entries that the snapshot covers, readable or not."""
         assert self.snapshot is not None
@@ -128,7 +141,7 @@ class PlainStore:
             [*self.entries],
         )
         copy.suspect, copy.suspect_term = self.suspect, self.suspect_term
-        copy.snapshot = self.snapshot
+        copy.snapshot, copy.synced = self.snapshot, self.synced
         copy.unreadable = [*self.unreadable]
         return copy
 
@@ -215,6 +228,8 @@ class PlainStore:
         self.hard_state, self.last_pruned, self.entries = hard, last_pruned, entries
         self.snapshot = batch.snapshot or snapshot
         self.suspect = suspect
+        if self.synced is not None and batch.entries:
+            self.synced = min(self.synced, batch.entries[0].index - 1)
         if truncates or batch.entries:
             self.unreadable = []
 
@@ -238,6 +253,7 @@ class PlainStore:
             recent_entries=self.entries[-newest:],
             suspect=self.suspect,
             suspect_term=self.suspect_term,
+            sync_failure="" if self.is_trusted else "Replace the store.",
             snapshot=self.snapshot,
         )
 

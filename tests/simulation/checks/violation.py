@@ -84,6 +84,7 @@ class Property(StrEnum):
     WATCH = "Watcher Sees Every Event Once"
 
     # Checked at all times.
+    JUSTIFIED_STOP = "Replica Stops Only If It Must"
     NO_BUG_REPORTED = "No Internal Error"
 
     # Checked at the end of a run.

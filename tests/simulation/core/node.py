@@ -6,8 +6,13 @@ import math
 import random
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from mosaik.consensus import Consensus, Effects, Input, Parameters, Persist
+from mosaik.primitives.hard_state import LogId
 from tests.simulation.checks import MonitoredNode, PlainStore
+from tests.simulation.checks.ledger import ClusterLedger
+from tests.simulation.checks.snapshot import expected_metadata
 
 __all__ = ["SimNode"]
 
@@ -19,7 +24,8 @@ class SimNode(MonitoredNode):
         bonds: The peers that this node considers connected.
         writing: The write in flight.
         paused: Whether inputs are queued until the node resumes.
-        left: Whether it has left the group permanently.
+        left: Whether it has left the group permanently, or has stopped with an error.
+        applied: The last index that the process applied before it last reopened its store, or 0.
         clock_rate: The speed of its monotonic clock.
     """
 
@@ -30,6 +36,7 @@ class SimNode(MonitoredNode):
         self.writing: Persist | None = None
         self.paused = False
         self.left = False
+        self.applied = 0
         self.queued: list[Input] = []
         self.wake_at = float("inf")
         self.deadline = float("inf")
@@ -50,11 +57,18 @@ class SimNode(MonitoredNode):
         time = reading / self.clock_rate
         return time if self.clock(time) >= reading else math.nextafter(time, math.inf)
 
-    def start(self, now: float, rng: random.Random) -> None:
-        """Start the process on the current disk contents."""
+    def start(self, now: float, rng: random.Random, cluster: ClusterLedger | None = None) -> None:
+        """Start a core on the current disk contents. It needs its `cluster` if it has applied entries."""
         self.generation += 1
         keep = rng.choice((0, 1, 8, 1000))
         recovered = self.store.recovered(self.peer, keep)
+        if cluster is not None:
+            last = cluster.committed[self.applied - 1]
+            recovered = replace(
+                recovered,
+                applied=LogId(last.term, last.index, last.checksum),
+                applied_metadata=expected_metadata(cluster, last.index),
+            )
         self.core = Consensus(
             self.parameters, recovered, random.Random(rng.random()), self.clock(now)
         )

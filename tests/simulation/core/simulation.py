@@ -33,11 +33,13 @@ from mosaik.consensus import (
     Unbonded,
     View,
 )
+from mosaik.errors import ClusterLost, StoragePoisoned
 from tests.simulation.checks import monitor
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.read_lease import check_lease
 from tests.simulation.checks.store import PlainStore
 from tests.simulation.checks.violation import Property, Violation
+from tests.simulation.core import stops
 from tests.simulation.core.faults import Faults
 from tests.simulation.core.network import SimNetwork
 from tests.simulation.core.node import SimNode
@@ -168,8 +170,47 @@ class Simulation:
         self.trace_event(f"{node.name} starts")
         if self.scenario.clock_rates:
             node.clock_rate = self.rng.choice(self.scenario.clock_rates)
+        node.applied = 0
         node.start(self.now, self.rng)
         self.step(node, ())
+
+    def reopen(self, node: SimNode, damage: Callable[[], None] | None = None) -> None:
+        """Fail a node's write in flight, and rebuild its core from the store, as the driver does.
+
+        The process lives on, so its bonds stay, and so does the state that it has applied. `damage`
+        changes the store while it is closed.
+        """
+        assert node.core is not None
+        view, bonds = node.core.view, node.bonds
+        self.trace_event(f"{node.name} reopens its store")
+        self.ledger.counts["reopens"] += 1
+        node.applied = max(node.applied, view.applicable_index)
+        node.stop()
+        if damage is not None:
+            damage()
+        cluster = self.ledger.cluster(view.cluster_id) if node.applied else None
+        if node.applied > node.store.last:
+            self.ledger.counts["reopens without an applied entry"] += 1
+        try:
+            node.start(self.now, self.rng, cluster)
+        except ClusterLost as error:
+            self._stop(node, error)
+            return
+        node.bonds = bonds
+        self.step(node, [Bonded(peer) for peer in sorted(bonds)])
+
+    def _stop(self, node: SimNode, error: ClusterLost | StoragePoisoned) -> None:
+        """End a node whose core has refused to go on. Only an operator could start it again."""
+        stops.check_stop(self.ledger, node, error, list(self.nodes.values()))
+        self.on_stop(node, error)
+        node.stop()
+        node.left = True
+        self._close_bonds(node, goodbye=False)
+
+    def on_stop(self, node: SimNode, error: Exception) -> None:
+        """Record that a node stops with an error. Subclasses override this hook."""
+        self.trace_event(f"{node.name} stops with {type(error).__name__}")
+        self.ledger.counts[f"stops with {type(error).__name__}"] += 1
 
     def crash(
         self, node: SimNode, *, persist_write: bool | None = None, goodbye: bool = False
@@ -187,6 +228,9 @@ class Simulation:
         )
         if writing is not None and persists:
             self.commit(node, writing)
+        self._close_bonds(node, goodbye=goodbye)
+
+    def _close_bonds(self, node: SimNode, *, goodbye: bool) -> None:
         died = self.rng.random() < 0.7
         for other in self.nodes.values():
             if other.up and node.peer in other.bonds:
@@ -210,9 +254,14 @@ class Simulation:
             effects = node.step(inputs, self.now)
         except Violation:
             raise
-        except Exception as error:  # the core must never raise
+        except (ClusterLost, StoragePoisoned) as error:
+            self._stop(node, error)
+            return
+        except Exception as error:  # the core must raise nothing else
             raise Violation(Property.NO_BUG_REPORTED, f"{node.name} raises {error!r}") from error
         committed = node.commit
+        if effects.reset_machine:
+            node.applied = 0
         view = monitor.after_step(self.ledger, node, effects, before)
         self.trace_event(
             f"{node.name} {view.role} t{view.term} i{view.last_index} c{view.commit_index} "

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from mosaik.consensus import LAST_VOTER
 from mosaik.consensus.faults import sync_failure
-from mosaik.consensus.raft import leader
+from mosaik.consensus.membership import leave
+from mosaik.consensus.raft import leader, transfer
 from mosaik.errors import StoragePoisoned
-from tests.consensus.rules.helpers import core_of, do, group, replicate
+from tests.consensus.rules.helpers import core_of, do, group, matching, replicate, voters
+from tests.consensus.rules.membership.leave import end_cluster
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns, skips
+from tests.planting import bug, edits, replaces, returns, skips
 
 __all__: list[str] = []
 
@@ -72,3 +75,129 @@ def replica_without_trusted_voter_stops() -> None:
         except StoragePoisoned:
             stopped.append(number)
     assert stopped == [3]
+
+
+def with_untrusted(transcript: Transcript, *numbers: int, led_by: int) -> Transcript:
+    """Fail a sync on each of these nodes, and then give the leadership to ``led_by``."""
+    for number in numbers:
+        do(transcript, f"reopen {number} untrusted", "run 3")
+    current = core_of(transcript, led_by).leader_id
+    if current is not None and current.peer[0] != led_by:
+        do(transcript, f"transfer {current.peer[0]} {led_by}", "run 1")
+    assert core_of(transcript, led_by).is_leader
+    return transcript
+
+
+def commits(transcript: Transcript, number: int) -> bool:
+    return bool(matching(do(transcript, f"submit {number} x", "run 0.3"), f"n{number} commits"))
+
+
+@rule(
+    "the last voter with a trusted store leaves only once another voter has one",
+    bug("it leaves at once", returns(leader.keeps_trusted_voter, True)),
+)
+def last_trusted_voter_waits_to_leave() -> None:
+    for led_by in (1, 3):
+        transcript = with_untrusted(group(1, 2, 3), 1, 2, led_by=led_by)
+        lines = do(transcript, "leave 3", "run 5")
+        assert not [line for line in lines if "stops" in line or "left" in line], lines
+        assert commits(transcript, led_by)
+        lines = do(transcript, "crash 2", "wipe 2", "start 2", "bond all", "run 8")
+        assert "n3 reports: left" in lines, lines
+        assert voters(transcript, 1) == [1, 2]
+
+
+@rule(
+    "the last trusted voter that runs does not leave while another trusted voter is down",
+    bug("the absent voter counts", edits(leader.keeps_trusted_voter, "voter in among", "True")),
+)
+def absent_trusted_voter_lets_no_other_leave() -> None:
+    transcript = with_untrusted(group(1, 2, 3, 4, 5), 1, 2, 3, led_by=1)
+    do(transcript, "crash 5", "leave 4", "run 2")
+    assert 4 in voters(transcript, 1)
+    assert commits(transcript, 1)
+
+
+@rule(
+    "a removal heeds a failed sync that a voter has reported only in its status",
+    bug(
+        "only acknowledgements count",
+        edits(leader.is_untrusted, "replica.peer in core.sync_failure.peers", "False"),
+    ),
+)
+def status_of_untrusted_voter_holds_back_removal() -> None:
+    transcript = with_untrusted(group(1, 2, 3), 1, led_by=1)
+    # n2 acknowledges the barrier while it is trusted. The leader's own write is the last to complete.
+    do(transcript, "remove 1 3", "deliver 1>2 persist=2 2>1", "reopen 2 untrusted", "deliver 2>1")
+    do(transcript, "deliver persist=1")
+    assert voters(transcript, 1) == [1, 2, 3]
+
+
+@rule(
+    "if the last trusted voter and an untrusted leader both leave, the leader goes first",
+    bug(
+        "each waits for the other",
+        replaces(transfer._is_leaving, lambda core, voter: voter in core.reconfigure.removals),
+    ),
+)
+def trusted_and_untrusted_voter_leave_together() -> None:
+    for led_by in (1, 2):
+        transcript = with_untrusted(group(1, 2), 1, led_by=led_by)
+        lines = [*end_cluster(transcript, 2), *do(transcript, "deliver")]
+        lines += [*end_cluster(transcript, 1), *do(transcript, "run 6")]
+        assert {"n1 reports: left", "n2 reports: left"} <= set(lines), lines
+
+
+@rule(
+    "a learner with an untrusted store does not succeed the sole voter",
+    bug(
+        "it is promoted",
+        edits(leave._eligible_learners, "not is_untrusted(core, member.replica)", "True"),
+    ),
+    bug(
+        "the voter waits for it",
+        edits(leave._may_durable_learner_return, "is_untrusted(core, member.replica)", "False"),
+    ),
+)
+def untrusted_learner_does_not_succeed_last_voter() -> None:
+    transcript = group(1)
+    do(transcript, "node 2", "bond all", "run 0.5", "reopen 2 untrusted", "run 0.3")
+    lines = do(transcript, "leave 1", "run 1")
+    assert matching(lines, f"n1 answers: refused: {LAST_VOTER}"), lines
+
+
+_TRUSTS_OLD_CONFIGURATION = bug(
+    "it judges by the configuration that it has", returns(sync_failure._is_behind, False)
+)
+
+
+@rule(
+    "an untrusted learner does not stop at an old configuration without a trusted voter",
+    _TRUSTS_OLD_CONFIGURATION,
+)
+def untrusted_learner_replays_old_configuration() -> None:
+    """n1 was once the only voter. The learner receives the log one entry at a time."""
+    transcript = group(1, more="message=1 window=1")
+    do(transcript, "node 2", "bond all", "run 4")
+    with_untrusted(transcript, 1, led_by=2)
+    lines = do(transcript, "node 3 observer", "reopen 3 untrusted", "bond all", "run 2")
+    assert not matching(lines, "n3 stops"), lines
+    assert core_of(transcript, 3).log.last == core_of(transcript, 2).log.last
+
+
+@rule(
+    "an untrusted voter does not stop if it has missed the promotion of a trusted one",
+    _TRUSTS_OLD_CONFIGURATION,
+)
+def untrusted_voter_missed_promotion_of_trusted_one() -> None:
+    transcript = group(1, 2)
+    do(transcript, "node 3", "bond all", "run 2")
+    while len(voters(transcript, 1)) == 2:
+        do(transcript, "deliver", "tick 0.05")
+    do(transcript, "drop all", "crash 2", "run 1")
+    with_untrusted(transcript, 1, led_by=3)
+    do(transcript, "start 2", "reopen 2 untrusted")
+    assert voters(transcript, 2) == [1, 2]
+    lines = do(transcript, "bond 1 2", "run 3", "bond all", "run 1")
+    assert not matching(lines, "n2 stops"), lines
+    assert voters(transcript, 2) == [1, 2, 3]

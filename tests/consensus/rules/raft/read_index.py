@@ -103,6 +103,22 @@ def non_leader_confirms_no_read() -> None:
 
 
 @rule(
+    "a forwarded read is refused when its term ends, even if the same leader is elected again",
+    bug(
+        "it waits for a reply that the leader has lost",
+        edits(read_index.refuse_stale_forwarded, "read.term != core.term", "False"),
+    ),
+)
+def forwarded_read_ends_with_its_term() -> None:
+    transcript = group(1)
+    do(transcript, "node 2 observer", "bond all", "run 2", "read 2", "drop all")
+    lines = do(transcript, "reopen 1", "run 0.3")
+    assert core_of(transcript, 2).leader_id == core_of(transcript, 1).me
+    assert [line for line in lines if line.startswith("n2 answers: refused")], lines
+    assert [line for line in do(transcript, "read 2", "deliver") if READ in line]
+
+
+@rule(
     "a follower refuses its oldest forwarded reads when too many are waiting",
     bug("it keeps all of them", edits(read_index.on_read, "== MAX_WAITING_READS", "< 0")),
 )

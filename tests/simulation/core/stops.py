@@ -1,0 +1,70 @@
+"""When a replica may stop, and when a cluster may stand still.
+
+Both are judged by what is really committed and stored, and never by what a replica believes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from mosaik.errors import ClusterLost, StoragePoisoned
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.membership import Configuration, Role, configuration_codec
+from tests.simulation.checks.ledger import ClusterLedger, Ledger
+from tests.simulation.checks.violation import Property
+from tests.simulation.core.node import SimNode
+
+__all__ = ["check_stop", "configurations_in_force", "has_trusted_voter"]
+
+
+def configurations_in_force(
+    cluster: ClusterLedger, nodes: Sequence[SimNode]
+) -> list[Configuration]:
+    """Return the committed configuration, and each later one that may still be committed.
+
+    A configuration cannot be committed any more if its log lacks a committed entry.
+    """
+    found, committed = [cluster.configuration], len(cluster.committed)
+    for node in nodes:
+        if node.core is None:
+            cluster_id = node.store.hard_state.cluster_id
+            tail = node.store.range(committed + 1, node.store.last)
+        else:
+            cluster_id, tail = node.cluster_id, node.entries(committed + 1, node.log.last_index)
+        if cluster_id != cluster.id or not tail:
+            continue
+        if not committed or tail[0].previous == cluster.committed[-1].checksum:
+            entries = (entry for entry in tail if entry.kind is EntryKind.CONFIG)
+            found += [configuration_codec.decode(entry.payload) for entry in entries]
+    return found
+
+
+def has_trusted_voter(configuration: Configuration, nodes: Collection[SimNode]) -> bool:
+    """Return whether one of these nodes is a durable voter with a trusted store."""
+    trusted = {node.replica for node in nodes if node.store.is_trusted}
+    return any(
+        member.role is Role.VOTER and not member.volatile and member.replica in trusted
+        for member in configuration.members
+    )
+
+
+def check_stop(
+    ledger: Ledger, node: SimNode, error: ClusterLost | StoragePoisoned, nodes: Sequence[SimNode]
+) -> None:
+    """Require that what a replica's error says is true."""
+    cluster = ledger.cluster(node.cluster_id)
+    if isinstance(error, StoragePoisoned):
+        configurations = configurations_in_force(cluster, nodes)
+        is_true = not all(has_trusted_voter(each, nodes) for each in configurations)
+    else:
+        applied = cluster.committed[node.applied - 1]
+        is_true = not any(
+            other.store.hard_state.cluster_id == cluster.id
+            and cluster.configuration.find(other.replica) is not None
+            and (
+                other.store.last_pruned.index >= applied.index
+                or ((own := other.store.entry(applied.index)) and own.checksum == applied.checksum)
+            )
+            for other in nodes
+        )
+    ledger.require(is_true, Property.JUSTIFIED_STOP, f"{node.name} stops, wrongly: {error}")
