@@ -19,6 +19,8 @@ def on_start(core: Core, recovered: RecoveredState) -> None:
         members = recovered.applied_metadata.configs[-1][1].members
         core.applied.entry = recovered.applied
         core.applied.members = frozenset(each.replica.peer for each in members) - {core.me.peer}
+        if recovered.applied.index > core.log.last_index:
+            core.applied.nonce = core.rng.getrandbits(62) | 1
         require_holder(core)
         require_unchanged(core)
 
@@ -26,14 +28,20 @@ def on_start(core: Core, recovered: RecoveredState) -> None:
 def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
     """Record whether a peer's log lacks the entry that this replica is known to have applied.
 
-    The record is kept after the peer disconnects, so that a peer that has already stopped still counts.
+    Only the reply to this replica's own request proves that. Any other status may have been sent before the
+    peer received the entry. The record is kept after the peer disconnects, so that a peer that has already
+    stopped still counts.
     """
     state = core.applied
-    if state.entry is not None:
-        index = status.first_corrupt - 1 if status.first_corrupt else status.last.index
+    if state.entry is None or not state.nonce:
+        return
+    index = status.first_corrupt - 1 if status.first_corrupt else status.last.index
+    if cluster_id == core.cluster_id and (status.last.term, index) >= state.entry.cursor:
         state.lacking.discard(sender.peer)
-        if cluster_id != core.cluster_id or (status.last.term, index) < state.entry.cursor:
-            state.lacking.add(sender.peer)
+    elif status.echo == state.nonce:
+        state.lacking.add(sender.peer)
+    elif sender.peer not in state.lacking:
+        core.send_to_peer(sender.peer, core.status(nonce=state.nonce))
 
 
 def require_holder(core: Core) -> None:

@@ -12,8 +12,8 @@ is, nothing can ever be committed, and the replica stops. It does so only if no 
 log. Otherwise its configuration may be an old one, and a later one may have a trusted voter.
 
 The leader never removes the last trusted voter. The removal waits until another voter has a trusted store, or
-the untrusted voters have left. A leader that wants to leave may therefore hand over to that voter, even though
-the voter has asked to leave too.
+the untrusted voters have left. A leader that wants to leave may therefore hand over to that voter, even
+though the voter has asked to leave too.
 """
 
 from mosaik.consensus.messages import Status
@@ -52,6 +52,6 @@ def require_trusted_voter(core: Core) -> None:
 
 
 def _is_behind(core: Core) -> bool:
-    """Return True if an untrusted voter has reported entries that this log lacks. They may change the voters."""
+    """Return True if an untrusted voter has reported a longer log, which may have other voters."""
     ends, last = core.sync_failure.peers, core.log.last_cursor
     return any(last.is_behind(ends.get(voter.peer, last)) for voter in core.configuration.voters)

@@ -33,13 +33,14 @@ class AppliedState:
     Owned by `faults.applied`.
 
     `entry` is that entry, and is set only until the entry is committed again. `members` are the other peers
-    that were members as of that entry. `lacking` are the peers whose latest status shows that they cannot
-    read the entry.
+    that were members as of that entry. `lacking` are the peers that have confirmed that they cannot read the
+    entry, in reply to a status request with `nonce`. That is 0 if the store has not lost the entry.
     """
 
     entry: LogId | None = None
     members: frozenset[bytes] = frozenset()
     lacking: set[bytes] = field(default_factory=set[bytes])
+    nonce: int = 0
 
 
 @dataclass(slots=True)

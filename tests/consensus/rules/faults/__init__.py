@@ -1,6 +1,7 @@
 """Rules of `mosaik.consensus.faults`."""
 
 from tests.consensus.rules.faults import (
+    applied,
     corrupt_tail,
     restarts,
     rollback,
@@ -8,4 +9,4 @@ from tests.consensus.rules.faults import (
     two_volatile_voters,
 )
 
-__all__ = ["corrupt_tail", "restarts", "rollback", "sync_failure", "two_volatile_voters"]
+__all__ = ["applied", "corrupt_tail", "restarts", "rollback", "sync_failure", "two_volatile_voters"]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from mosaik.consensus import step
 from mosaik.consensus.messages import AppendEntries, ReadIndex, ReadIndexReply
 from mosaik.consensus.raft import election, follower, leader, read_index
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits
+from tests.planting import bug, edits, skips
 
 __all__: list[str] = []
 
@@ -116,6 +117,26 @@ def forwarded_read_ends_with_its_term() -> None:
     assert core_of(transcript, 2).leader_id == core_of(transcript, 1).me
     assert [line for line in lines if line.startswith("n2 answers: refused")], lines
     assert [line for line in do(transcript, "read 2", "deliver") if READ in line]
+
+
+@rule(
+    "a follower asks again for a read whose request or reply was lost on a live connection",
+    bug("it waits for ever", skips(read_index.resend_forwarded)),
+    bug(
+        "it asks only in steps that run the timers",
+        edits(step._finish_routine_step, "read_index.resend_forwarded(core)", "pass"),
+    ),
+    bug(
+        "it asks only in steps that skip the timers",
+        edits(step._conclude, "read_index.resend_forwarded(core)", "pass"),
+    ),
+)
+def lost_read_request_is_repeated() -> None:
+    # A replica with an untrusted store runs its timers in every step.
+    for store in ("trusted", "untrusted"):
+        transcript = group(1, 2, 3)
+        do(transcript, f"reopen 2 {store}", "run 1", "read 2", "drop all")
+        assert [line for line in do(transcript, "run 2.5") if READ in line]
 
 
 @rule(
