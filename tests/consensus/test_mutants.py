@@ -35,7 +35,6 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
 #: (`tests/simulation/selftest`).
 ELSEWHERE = {
     Property.LIVENESS,
-    Property.JUSTIFIED_STOP,
     Property.LINEARIZABLE,
     Property.WEAK_READ,
     Property.MACHINES_EQUAL,

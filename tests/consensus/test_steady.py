@@ -16,7 +16,7 @@ from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.roles import LeaderState
 from tests.consensus.mutants import scenarios
 from tests.planting import Change, edits, returns, skips
-from tests.simulation.core import Scenario, Simulation
+from tests.simulation.core import Property, Scenario, Simulation
 from tests.simulation.core.node import SimNode
 
 Step = tuple[str, float, Effects, View]
@@ -26,7 +26,8 @@ class Recording(Simulation):
     """A run that keeps the effects and the view of every step, and compares them with ``expected``."""
 
     def __init__(self, seed: int, scenario: Scenario | None, expected: list[Step] | None) -> None:
-        super().__init__(seed, scenario)
+        # That check would notice an outdated view before the comparison does.
+        super().__init__(seed, scenario, ignored=frozenset({Property.LATEST_CONFIGURATION}))
         self.expected = expected
         self.recorded: list[Step] = []
         self.routine_steps = 0

@@ -16,10 +16,12 @@ from typing import Any, Final
 
 from tests.simulation.world.scratch import remove_scratch_of
 
-__all__ = ["MIN_SEEDS", "SeedResult", "Summary", "run_seeds"]
+__all__ = ["EXCUSED", "MIN_SEEDS", "SeedResult", "Summary", "run_seeds"]
 
 #: Coverage is checked only for at least this many seeds. Means over fewer are too noisy.
 MIN_SEEDS: Final = 50
+#: The start of the name of a counter that says why a seed need not recover. A seed has at most one.
+EXCUSED: Final = "excused: "
 #: The maximum number of failures that the text report lists.
 _MAX_LISTED: Final = 10
 
@@ -101,7 +103,14 @@ class Summary:
         rate = self.seeds / self.seconds if self.seconds else 0.0
         yield f"{self.seeds} seeds, {self.steps} steps, {rate:.1f} seeds/s; means per seed:"
         for name, mean in self.means.items():
-            yield f"  {name:<30}{mean:8.2f}"
+            if not name.startswith(EXCUSED):
+                yield f"  {name:<30}{mean:8.2f}"
+        excused = Counter({name: n for name, n in self.counts.items() if name.startswith(EXCUSED)})
+        if excused:
+            total = excused.total()
+            yield f"{total} seeds ({total / self.seeds:.1%}) ended in an excused standstill:"
+        for name, count in excused.most_common():
+            yield f"  {count:5} {name.removeprefix(EXCUSED)}"
         if self.too_few_seeds:
             yield f"coverage was not checked: that needs at least {MIN_SEEDS} seeds"
         for name in self.low_coverage:

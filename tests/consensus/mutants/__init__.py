@@ -6,7 +6,7 @@ correct core passes the seed that exposed the mutant.
 
 from __future__ import annotations
 
-from tests.consensus.mutants import lease, membership, raft, scenarios, service, snapshot
+from tests.consensus.mutants import lease, membership, raft, scenarios, service, snapshot, stores
 from tests.consensus.mutants.mutant import Mutant
 from tests.consensus.mutants.raft import counts_old_terms
 from tests.consensus.mutants.service import changes_before_commit_in_term
@@ -25,4 +25,5 @@ __all__ = [
     "scenarios",
     "service",
     "snapshot",
+    "stores",
 ]

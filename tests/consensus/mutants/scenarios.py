@@ -18,12 +18,15 @@ __all__ = [
     "CHANGING_LEASES",
     "LEASES",
     "LOANS",
+    "LOST_ENTRIES",
     "MERGE",
     "MERGE_UNDER_LOAD",
     "OVERLAP",
     "READS",
+    "RESTORED",
     "SPLIT",
     "THREE",
+    "UNTRUSTED",
 ]
 
 THREE = (NodePlan(), NodePlan(), NodePlan())
@@ -123,3 +126,21 @@ MERGE = Scenario(
 MERGE_UNDER_LOAD = replace(MERGE, submit_every=0.04, submit_from=2.0)
 #: Leader changes while the logs are compacted, so that isolated and restarted nodes need snapshots.
 COMPACTION = replace(CHURN, snapshot_every=5, tail_entries=4)
+#: Stores fail a sync and lose entries, while members join and leave.
+UNTRUSTED = replace(
+    CHURN,
+    seconds=8.0,
+    fault_every=0.5,
+    message_bytes=100,
+    window=1,
+    faults={"failed sync": 6, "power loss": 1, "slow disk": 2, "join": 2, "leave": 2},
+)
+#: Stores are reopened without entries that their processes have applied.
+LOST_ENTRIES = replace(CHURN, seconds=6.0, faults={"lost applied entry": 2, "reopen": 1})
+#: A restored cluster gets commands before its members have joined.
+RESTORED = replace(
+    CHURN,
+    nodes=(NodePlan(), NodePlan(joins_at=1.0), NodePlan(joins_at=2.0)),
+    seconds=5.0,
+    restored=True,
+)

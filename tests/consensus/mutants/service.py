@@ -17,6 +17,7 @@ from tests.consensus.mutants.scenarios import (
     MERGE,
     READS,
 )
+from tests.planting import edits
 from tests.simulation.core import Property
 
 __all__ = ["changes_before_commit_in_term"]
@@ -47,6 +48,11 @@ def a_change_before_the_last_one_is_committed(patch: pytest.MonkeyPatch) -> None
         return core.is_leader and core.is_bootstrap_committed and leader.has_committed_in_term(core)
 
     patch.setattr(reconfigure, "can_change", can_change)
+
+
+@mutant(Property.LATEST_CONFIGURATION, scenario=GROWTH)
+def a_truncated_configuration_stays_in_force(patch: pytest.MonkeyPatch) -> None:
+    edits(Core.truncate, "self._read_configuration()", "pass").plant(patch)
 
 
 @mutant(Property.ONE_CHANGE, scenario=GROWTH)

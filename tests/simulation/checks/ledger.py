@@ -61,6 +61,9 @@ class ClusterLedger:
         leaders: The leader of each term.
         votes: By term: the candidate that each replica voted for.
         acked: By term: the highest index that each replica acknowledged.
+        trusted_acked: The same, for acknowledgements from stores in which no sync had failed.
+        awaited_members: How many durable members a restored cluster needs before its first new command.
+            It is 0 once a configuration with that many is committed.
         proposal: The bootstrap proposal that created the cluster.
         accepted: The initial voters that have durably accepted the bootstrap proposal.
         bootstrapped: Whether the `BOOTSTRAPPED` entry is committed.
@@ -78,6 +81,10 @@ class ClusterLedger:
         default_factory=dict[int, dict[Replica, Replica]]
     )
     acked: dict[int, dict[Replica, int]] = field(default_factory=dict[int, dict[Replica, int]])
+    trusted_acked: dict[int, dict[Replica, int]] = field(
+        default_factory=dict[int, dict[Replica, int]]
+    )
+    awaited_members: int = 0
     accepted: set[Replica] = field(default_factory=set[Replica])
     proposal: BootstrapProposal | None = None
     bootstrapped: bool = False

@@ -14,7 +14,7 @@ from mosaik.consensus.messages import (
 )
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import HardState
-from mosaik.primitives.membership import Configuration, Replica, Role
+from mosaik.primitives.membership import Configuration, Replica, Role, configuration_codec
 from tests.simulation.checks import raft
 from tests.simulation.checks.ledger import ClusterLedger, Ledger
 from tests.simulation.checks.node import MonitoredNode
@@ -201,6 +201,11 @@ def on_entry_committed(ledger: Ledger, cluster: ClusterLedger, entry: Entry[Any]
     if kind is EntryKind.COMMAND:
         cluster.has_command = True
         ledger.counts["commands"] += 1
+        ledger.require(
+            not cluster.awaited_members,
+            Property.RESTORED_WAITS,
+            f"{cluster.name} committed a command before it had {cluster.awaited_members} durable members",
+        )
     elif kind is EntryKind.BOOTSTRAPPED:
         cluster.bootstrapped = True
         ledger.counts["bootstraps"] += 1
@@ -212,6 +217,10 @@ def on_entry_committed(ledger: Ledger, cluster: ClusterLedger, entry: Entry[Any]
         _check_no_abandon_cycle(ledger, cluster)
     elif kind is EntryKind.CONFIG and entry.index > 1:
         ledger.counts["config changes"] += 1
+        members = configuration_codec.decode(entry.payload).members
+        if 0 < cluster.awaited_members <= sum(not member.volatile for member in members):
+            cluster.awaited_members = 0
+            ledger.counts["restored clusters completed"] += 1
     ledger.require(
         cluster.abandoned_for is None or not cluster.has_command,
         Property.ABANDONED_IS_EMPTY,

@@ -18,7 +18,7 @@ from mosaik.consensus.messages import (
     RequestVoteReply,
 )
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
 from tests.simulation.checks import membership, raft, snapshot, versions
 from tests.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
@@ -83,6 +83,7 @@ def after_step(ledger: Ledger, node: MonitoredNode, effects: Effects, before: Vi
     if node.log.last_pruned.index:
         cluster = ledger.cluster(view.cluster_id)
         snapshot.check_is_committed(ledger, cluster, node, node.log.last_pruned)
+    _check_configuration(ledger, node, view)
     leader = _leader_term(ledger, node, view) if view.is_leader else None
     if view.commit_index > node.commit:
         configurations = (before.configuration, view.configuration)
@@ -112,6 +113,31 @@ def log_entries(ledger: Ledger, node: MonitoredNode, first: int, last: int) -> l
         return node.entries(first, last)
     committed = ledger.cluster(node.cluster_id).committed
     return committed[first - 1 : min(last, pruned)] + node.entries(pruned + 1, last)
+
+
+def _check_configuration(ledger: Ledger, node: MonitoredNode, view: View) -> None:
+    """Require that a replica uses the last configuration in its log or snapshot (thesis §4.1).
+
+    A store records only where its two newest configurations are. A replica that has lost both in a
+    suspect tail uses none until a leader has repaired them.
+    """
+    (end, expected), log = node.configured, node.log
+    if log.last != end:
+        is_kept = log.last_pruned.index <= end.index <= log.last.index
+        if not is_kept or node.checksum(end.index) != end.checksum:
+            end, expected = LogId(), Configuration()  # The log has not merely grown.
+        for entry in reversed(log_entries(ledger, node, end.index + 1, log.last.index)):
+            if entry.kind is EntryKind.CONFIG:
+                expected = configuration_codec.decode(entry.payload)
+                break
+    if view.configuration is expected or view.configuration == expected:
+        expected = view.configuration  # The next step then need not compare the contents.
+    elif view.configuration.members or not view.suspect_index:
+        ledger.fail(
+            Property.LATEST_CONFIGURATION,
+            f"{node.name} uses {view.configuration}, but its log has {expected}",
+        )
+    node.configured = log.last, expected
 
 
 def _leader_term(ledger: Ledger, node: MonitoredNode, view: View) -> LeaderRecord | None:
@@ -225,6 +251,7 @@ def _on_commit_advanced(
     )
     raft.check_commit_rule(ledger, node, view.term, new[-1])
     raft.check_commit_quorum(ledger, cluster, node, view.term, new[-1], configurations)
+    raft.check_trusted_copy(ledger, cluster, node, view.term, new[-1], configurations)
     cluster.committed.extend(new)
     cluster.commit_terms.extend([view.term] * len(new))
     for entry in new:

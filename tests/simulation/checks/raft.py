@@ -37,6 +37,7 @@ __all__ = [
     "check_one_vote",
     "check_state_machine_safety",
     "check_truncation",
+    "check_trusted_copy",
     "check_vote_is_durable",
     "on_append_reply",
     "on_vote_persisted",
@@ -232,6 +233,10 @@ def on_append_reply(ledger: Ledger, node: MonitoredNode, envelope: Envelope, pee
     if body.counted:
         acked = cluster.acked.setdefault(body.term, {})
         acked[envelope.sender] = max(acked.get(envelope.sender, 0), body.match_index)
+        if node.store.is_trusted:
+            cluster.trusted_acked.setdefault(body.term, {})[envelope.sender] = acked[
+                envelope.sender
+            ]
 
 
 # -- commits ----------------------------------------------------------------------------------------
@@ -292,6 +297,25 @@ def check_commit_quorum(
         at_append is not None and not has_majority(at_append)
     ):
         ledger.fail(Property.COMMIT_QUORUM, f"{node.name} committed {newest} without a majority")
+
+
+def check_trusted_copy(
+    ledger: Ledger,
+    cluster: ClusterLedger,
+    node: MonitoredNode,
+    term: int,
+    newest: Entry[Any],
+    configurations: tuple[Configuration, ...],
+) -> None:
+    """Require that a voter has stored a committed entry before any sync of its store failed."""
+    acked = cluster.trusted_acked.get(term, {})
+    if node.store.is_trusted:
+        acked = {**acked, node.replica: node.store.last}
+    voters = (voter for configuration in configurations for voter in configuration.voters)
+    if not any(acked.get(voter, 0) >= newest.index for voter in voters):
+        ledger.fail(
+            Property.TRUSTED_COPY, f"{node.name} committed {newest} on untrusted stores alone"
+        )
 
 
 def check_one_change(

@@ -27,6 +27,7 @@ class Property(StrEnum):
     DURABLE_TERM = "Term Persisted before Send"
     DURABLE_ACK = "Entries Persisted before Acknowledgement"
     DURABLE_ACCEPT = "Bootstrap Decision Persisted before Send"
+    TRUSTED_COPY = "Committed Entry Has a Trusted Copy"
     STORE_CONTRACT = "Storage Contract"
 
     # Snapshots and log compaction (thesis chapter 5).
@@ -46,6 +47,8 @@ class Property(StrEnum):
     CONFIRMED_CHANGE = "Confirmed Change Has Taken Effect"
 
     # Membership, bootstrap and the merging of clusters.
+    LATEST_CONFIGURATION = "Latest Configuration Is in Force"
+    RESTORED_WAITS = "Restored Cluster Waits for Its Members"
     ONE_CHANGE = "One Change at a Time"
     DURABLE_VOTERS = "Only Durable Replicas Vote in a Durable Group"
     BOOTSTRAP_FIRST = "Bootstrap Commits before Commands and Changes"

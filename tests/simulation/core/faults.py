@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -14,6 +14,7 @@ from tests.simulation.checks.read_lease import READ_LEASES
 from tests.simulation.checks.store import PlainStore
 from tests.simulation.core.node import SimNode
 from tests.simulation.core.scenario import NodePlan
+from tests.simulation.core.stops import has_trusted_voter
 
 if TYPE_CHECKING:
     from tests.simulation.core.simulation import Simulation
@@ -54,6 +55,10 @@ class Faults:
             "pause leader": lambda: self._pause(self._leader()),
             "slow disk": self._slow_disk,
             "write failure": self._write_failure,
+            "reopen": self._reopen,
+            "failed sync": self._fail_sync,
+            "power loss": self._lose_power,
+            "lost applied entry": self._lose_applied_entry,
             "disk wipe": self._wipe,
             "corrupt tail": self._corrupt_tail,
             "corrupt snapshot": self._corrupt_snapshot,
@@ -79,14 +84,24 @@ class Faults:
                 scenario.submit_from, lambda: self._schedule(scenario.submit_every, self._request)
             )
 
-    def stop(self) -> None:
-        """Stop injecting faults, end those that are in effect, and start every node that is down."""
+    def stop(self, absent: Collection[SimNode] = ()) -> None:
+        """Stop injecting faults, end those that are in effect, and start every node that is down.
+
+        The `absent` nodes stay down, or are cut off from all others, until the next call.
+        """
+        simulation = self.simulation
         self.active = False
-        self.simulation.network.heal()
-        for node in self.simulation.nodes.values():
+        simulation.network.heal()
+        for node in absent:
+            simulation.network.isolate({node.peer}, set(simulation.nodes) - {node.peer})
+            for other in self._nodes():
+                simulation.unbond(node, other.peer, died=False)
+                simulation.unbond(other, node.peer, died=False)
+        for node in self._nodes():
             node.disk_seconds = NORMAL_COMMIT_SECONDS
             self._resume(node)
-            self.simulation.start(node)
+            if node not in absent:
+                simulation.start(node)
 
     def _schedule(self, mean: float, action: Callable[[], None]) -> None:
         def run() -> None:
@@ -123,9 +138,7 @@ class Faults:
         item: Input = (
             self.simulation.workload.read(node)
             if self.rng.random() < 0.25
-            else self.simulation.workload.submit(
-                node, self.rng.choice((1, 1, 2, 5)), now=self.simulation.now
-            )
+            else self.simulation.workload.submit(node, self.rng.choice((1, 1, 2, 5)))
         )
         self.simulation.step(node, (item,))
 
@@ -169,6 +182,57 @@ class Faults:
         if node is not None:
             self.simulation.crash(node)
             self._later(0.0, 0.05, lambda: self.simulation.start(node))
+
+    def _can_reopen(self, node: SimNode) -> bool:
+        return node.up and not node.paused and not node.parameters.volatile
+
+    def _reopen(self) -> None:
+        """Fail a write of the leader, which loses its requests and keeps its bonds."""
+        if (node := self._leader()) is not None and self._can_reopen(node):
+            self.simulation.reopen(node)
+
+    def _fail_sync(self) -> None:
+        """Make a store untrusted. The last trusted one is mostly spared, or the group would end."""
+        node = self._random_node()
+        if node is None or node.core is None or not self._can_reopen(node):
+            return
+        others = [other for other in self._nodes() if other is not node]
+        if not has_trusted_voter(node.core.view.configuration, others) and self.rng.random() < 0.9:
+            return
+        writing = node.writing
+
+        def damage() -> None:
+            node.store.fail_sync()
+            if writing is not None and self.rng.random() < 0.5:
+                self.simulation.commit(node, writing)  # The page cache shows the failed write.
+
+        self.simulation.ledger.counts["failed syncs"] += 1
+        self.simulation.reopen(node, damage)
+
+    def _lose_power(self) -> None:
+        """Crash a node with an untrusted store, which loses entries that it wrote after the failed sync."""
+        untrusted = [node for node in self._running() if not node.store.is_trusted]
+        if not untrusted:
+            return
+        node = self.rng.choice(untrusted)
+        self._crash(node)
+        store = node.store
+        kept = max(1, store.synced or 0, store.last_pruned.index)
+        if kept < store.last:
+            self.simulation.ledger.counts["untrusted tails lost"] += 1
+            store.corrupt_from(self.rng.randint(kept + 1, store.last))
+
+    def _lose_applied_entry(self) -> None:
+        """Reopen a store without the last entry that its process has applied. Rarely, all stores lose it."""
+        node = self._random_node()
+        if node is None or node.core is None or any(n.has_suspect_tail for n in self._nodes()):
+            return
+        index = node.core.view.applicable_index
+        peers = [other for other in self._nodes() if other.cluster_id == node.cluster_id]
+        for each in peers if self.rng.random() < 0.15 else [node]:
+            is_stored = max(1, each.store.last_pruned.index) < index <= each.store.last
+            if is_stored and self._can_reopen(each):
+                self.simulation.reopen(each, partial(each.store.corrupt_from, index))
 
     def _partition(self) -> None:
         peers = list(self.simulation.nodes)

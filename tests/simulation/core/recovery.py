@@ -3,24 +3,32 @@
 Theory of operation
 -------------------
 All faults end and every node runs. Within a bounded virtual time, each cluster must have a leader
-that commits a new command, identical logs, and all its nodes as members. There are three
-exceptions. Each is detected explicitly and counted:
+that commits a new command, identical logs, and all its nodes as members. Then every request must
+get its result. In some scenarios, a bare majority must first commit and answer on its own, while
+the other nodes stay down or cut off.
 
-- *lost quorum*: a majority of the voters of a configuration in use was wiped, lost its memory or
-  left. Nothing can commit there again, and the remaining nodes must not bootstrap a rival cluster.
-- *divergent*: several clusters contain commands. Each serves its own members.
-- *too few nodes*: so many nodes left permanently that the rest are not allowed to bootstrap.
+A standstill is excused only for one of these reasons. The run counts the reason.
+
+- The committed configuration, or a later one, cannot commit (`stops.why_stalled`). The remaining
+  nodes must not bootstrap a rival cluster.
+- A restored cluster waits for more members than there are nodes to join it.
+- Several clusters contain commands, so a new node joins none. Each must serve its own members.
+- So many nodes have left or stopped that the rest are not allowed to bootstrap.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
+from mosaik.consensus import Input, Leave
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.membership import Configuration, Role
+from mosaik.primitives.membership import Role
 from tests.simulation.checks.violation import Property
 from tests.simulation.core.node import SimNode
+from tests.simulation.core.stops import has_trusted_voter, why_stalled
+from tests.simulation.seeds import EXCUSED
 
 if TYPE_CHECKING:
     from tests.simulation.core.simulation import Simulation
@@ -31,8 +39,8 @@ __all__ = ["Recovery"]
 #: several bootstrap proposals, and abandoning a cluster in order to join another.
 TIMEOUT = 60.0
 POLL_SECONDS = 0.5
-#: Virtual seconds after which a stuck cluster is checked for the exceptions.
-EXCEPTION_DELAY = 10.0
+#: Virtual seconds after which a stuck cluster may be excused.
+EXCUSE_DELAY = 10.0
 
 
 class Recovery:
@@ -40,33 +48,101 @@ class Recovery:
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
-        #: By cluster id: the commit index that a probe command must exceed.
+        #: By cluster id: the commit index after which a probe command must be committed.
         self.probed: dict[bytes, int] = {}
 
     def run(self) -> None:
         """End the faults and run until the group has recovered.
 
         Raises:
-            Violation: The group did not recover, or an acknowledged command is missing.
+            Violation: The group did not recover, a request got no result, or an acknowledged command
+                is missing.
         """
         simulation = self.simulation
+        if simulation.scenario.heals_majority:
+            self._recover_majority()
         simulation.faults.stop()
-        deadline = simulation.now + TIMEOUT
-        reason = "recovery was never checked"
-        while reason and simulation.now < deadline:
-            simulation.run_until(simulation.now + POLL_SECONDS)
-            reason = self._problem()
-            if (
-                reason
-                and simulation.now > deadline - TIMEOUT + EXCEPTION_DELAY
-                and self._is_stuck_by_exception()
-            ):
-                reason = ""
-            if reason:
-                self._probe()
-        simulation.ledger.require(not reason, Property.LIVENESS, f"after {TIMEOUT} s: {reason}")
-        simulation.workload.require_all_answered(simulation.now)
+        if excuse := self._wait_until_solved(self._problem, self._excuse):
+            simulation.ledger.counts[EXCUSED + excuse] += 1
+        elif len(self._members()) > 1:
+            simulation.ledger.counts["divergent"] += 1
+        self._require_answers(
+            lambda node, leave: bool(self._excuse()) or self._must_stay(node, leave)
+        )
         self._check_logs()
+
+    def _wait_until_solved(self, problem: Callable[[], str], excuse: Callable[[], str]) -> str:
+        """Run until there is no problem, or until it has an excuse. Return that excuse."""
+        simulation, began = self.simulation, self.simulation.now
+        self.probed = {}
+        while True:
+            simulation.run_until(simulation.now + POLL_SECONDS)
+            if not (reason := problem()):
+                return ""
+            if simulation.now > began + EXCUSE_DELAY and (found := excuse()):
+                return found
+            if simulation.now >= began + TIMEOUT:
+                simulation.ledger.fail(Property.LIVENESS, f"after {TIMEOUT} s: {reason}")
+                return ""
+            self._probe()
+
+    def _recover_majority(self) -> None:
+        """Keep as many nodes away as the only cluster can spare, and require that it works without them."""
+        simulation, nodes = self.simulation, list(self.simulation.nodes.values())
+        cluster_ids = {node.store.hard_state.cluster_id for node in nodes} - {b""}
+        if len(cluster_ids) != 1:
+            return
+        cluster = simulation.ledger.cluster(cluster_ids.pop())
+        if not cluster.has_command or cluster.awaited_members:
+            return
+        absent: list[SimNode] = []
+        for node in simulation.rng.sample(nodes, len(nodes)):
+            if not why_stalled(cluster, nodes, [*absent, node]):
+                absent.append(node)
+        if not absent:
+            return
+        simulation.faults.stop(absent)
+        problem = f"{cluster.name} commits nothing without {' '.join(n.name for n in absent)}"
+        # A change of the voters that was under way may make an absent node necessary.
+        if not self._wait_until_solved(
+            lambda: "" if self._has_new_command(cluster.id) else problem,
+            lambda: why_stalled(cluster, nodes, absent),
+        ):
+            simulation.ledger.counts["majorities recovered"] += 1
+        self._require_answers(lambda node, leave: True)
+
+    # -- results -----------------------------------------------------------------------------------
+
+    def _require_answers(self, may_wait: Callable[[SimNode, Leave], bool]) -> None:
+        """Run until every request has a result, except the removals that `may_wait`."""
+        simulation = self.simulation
+
+        def unanswered() -> list[tuple[SimNode, Input]]:
+            return [
+                (node, item)
+                for node, item in simulation.workload.unanswered()
+                if not (isinstance(item, Leave) and may_wait(node, item))
+            ]
+
+        deadline = simulation.now + TIMEOUT
+        while unanswered() and simulation.now < deadline:
+            simulation.run_until(simulation.now + POLL_SECONDS)
+        for node, item in unanswered():
+            simulation.ledger.fail(
+                Property.ANSWERED, f"{node.name} has neither accepted nor rejected {item}"
+            )
+
+    def _must_stay(self, node: SimNode, leave: Leave) -> bool:
+        """Return whether the other voters could commit nothing without the member that is to leave."""
+        nodes = self.simulation.nodes
+        cluster = self.simulation.ledger.cluster(node.cluster_id)
+        leaver = nodes[leave.peer or node.peer]
+        remaining = cluster.configuration.without(leaver.replica)
+        running = [each for each in nodes.values() if each.up and each.replica in remaining.voters]
+        if 2 * len(running) <= len(remaining.voters):
+            return bool(remaining.voters)
+        has_untrusted = not all(each.store.is_trusted for each in running)
+        return has_untrusted and not has_trusted_voter(remaining, running)
 
     # -- liveness ----------------------------------------------------------------------------------
 
@@ -87,7 +163,7 @@ class Recovery:
                 if not (view.is_leader and view.bootstrapped) or not cluster_id:
                     continue
                 committed = self.simulation.ledger.cluster(cluster_id).committed
-                if len(committed) > self.probed.get(cluster_id, len(committed)):
+                if self._has_new_command(cluster_id):
                     continue
                 if view.commit_index == view.last_index and view.commit_index == len(committed):
                     self.probed.setdefault(cluster_id, len(committed))
@@ -97,13 +173,8 @@ class Recovery:
         """Return why the group has not recovered yet, or an empty string if it has."""
         members = self._members()
         if not members:
-            return (
-                "" if all(n.left for n in self.simulation.nodes.values()) else "no node is running"
-            )
+            return "no node is running"
         cluster_ids = [cluster_id for cluster_id in members if cluster_id]
-        if not cluster_ids and self._has_too_few_nodes(members[b""]):
-            self.simulation.ledger.counts["too few nodes"] += 1
-            return ""
         if b"" in members:
             names = " ".join(node.name for node in members[b""])
             return f"{names} belong to no cluster"
@@ -115,8 +186,6 @@ class Recovery:
             reason = self._cluster_problem(cluster_id, members[cluster_id])
             if reason:
                 return reason
-        if len(cluster_ids) > 1:
-            self.simulation.ledger.counts["divergent"] += 1
         return ""
 
     def _has_too_few_nodes(self, nodes: list[SimNode]) -> bool:
@@ -127,8 +196,12 @@ class Recovery:
         return len(initial_voters) < self.simulation.scenario.expect
 
     def _has_command(self, cluster_id: bytes) -> bool:
+        return self.simulation.ledger.cluster(cluster_id).has_command
+
+    def _has_new_command(self, cluster_id: bytes) -> bool:
         committed = self.simulation.ledger.cluster(cluster_id).committed
-        return any(entry.kind is EntryKind.COMMAND for entry in committed)
+        new = committed[self.probed.get(cluster_id, len(committed)) :]
+        return any(entry.kind is EntryKind.COMMAND for entry in new)
 
     def _cluster_problem(self, cluster_id: bytes, nodes: list[SimNode]) -> str:
         ledger = self.simulation.ledger.cluster(cluster_id)
@@ -139,7 +212,7 @@ class Recovery:
         leader = leaders[0]
         assert leader.core is not None
         view = leader.core.view
-        if cluster_id not in self.probed or len(ledger.committed) <= self.probed[cluster_id]:
+        if not self._has_new_command(cluster_id):
             return f"{ledger.name} has committed nothing new"
         if any(
             v.commit_index != len(ledger.committed) or v.last_index != v.commit_index for v in views
@@ -152,44 +225,41 @@ class Recovery:
                 return f"{node.name} and {leader.name} differ at the same index"
         return ""
 
-    # -- exceptions --------------------------------------------------------------------------------
+    # -- excuses -----------------------------------------------------------------------------------
 
-    def _is_stuck_by_exception(self) -> bool:
-        """Return whether every stuck cluster is covered by an exception, and all others have recovered."""
+    def _excuse(self) -> str:
+        """Return why the group cannot recover. Each cluster without an excuse must have recovered."""
         members = self._members()
-        stuck = {h for h, nodes in members.items() if h and self._has_lost_quorum(h, nodes)}
-        commands = [
-            cluster_id for cluster_id in members if cluster_id and self._has_command(cluster_id)
-        ]
-        divergent = len(commands) > 1
-        if not stuck and not divergent:
-            return False
-        for cluster_id, nodes in members.items():
-            if cluster_id and cluster_id not in stuck and self._cluster_problem(cluster_id, nodes):
-                return False
-        if len([h for h in members if h and h not in stuck]) > 1 and not divergent:
-            return False
-        self.simulation.ledger.counts["lost quorum" if stuck else "divergent"] += 1
-        return True
+        uninitialized = members.pop(b"", [])
+        if not members:
+            return (
+                "too few nodes remain to bootstrap"
+                if self._has_too_few_nodes(uninitialized)
+                else ""
+            )
+        excuses = {each: self._cluster_excuse(each, nodes) for each, nodes in members.items()}
+        working = [cluster_id for cluster_id, excuse in excuses.items() if not excuse]
+        if any(self._cluster_problem(each, members[each]) for each in working):
+            return ""
+        if sum(map(self._has_command, members)) > 1:
+            return max(excuses.values()) or "several clusters have commands"
+        return max(excuses.values()) if len(working) <= 1 else ""
 
-    def _has_lost_quorum(self, cluster_id: bytes, nodes: list[SimNode]) -> bool:
-        # A replica with a suspect tail is not part of any quorum until a leader has repaired it.
-        present = {node.replica for node in nodes if not node.has_suspect_tail}
-
-        def is_lost(configuration: Configuration) -> bool:
-            voters = configuration.voters
-            running = sum(1 for voter in voters if voter in present)
-            return bool(voters) and running <= len(voters) // 2
-
-        if any(self._must_reset(node) for node in nodes):
-            return False
-        views = [node.core.view for node in nodes if node.core is not None]
-        known = [view.configuration for view in views if view.configuration.members]
-        # Nodes that have only asked to join have no configuration, and no member is left to admit
-        # them.
-        return any(is_lost(configuration) for configuration in known) or (
-            not known and cluster_id in self.simulation.ledger.clusters
+    def _cluster_excuse(self, cluster_id: bytes, members: Collection[SimNode]) -> str:
+        if any(self._must_reset(node) for node in members):
+            return ""
+        cluster, nodes = (
+            self.simulation.ledger.cluster(cluster_id),
+            list(self.simulation.nodes.values()),
         )
+        if reason := why_stalled(cluster, nodes):
+            return reason
+        running = [node for node in nodes if node.up]
+        has_rival = any(
+            n.cluster_id != cluster_id and self._has_command(n.cluster_id) for n in running
+        )
+        durable = sum(not node.parameters.volatile for node in (members if has_rival else running))
+        return "a restored cluster lacks members" if durable < cluster.awaited_members else ""
 
     # -- durability --------------------------------------------------------------------------------
 

@@ -23,7 +23,14 @@ __all__ = [
 #: The minimum mean per seed of each coverage counter.
 MIN_COVERAGE: Final[Mapping[str, float]] = dict.fromkeys(
     ("elections", "truncations", "config changes", "restarts", "prunes", "installs"), 1.0
-) | {"leases checked: leader": 1.0, "leases checked: follower": 1.0}
+) | {
+    "leases checked: leader": 1.0,
+    "leases checked: follower": 1.0,
+    "failed syncs": 0.05,
+    "applied entries lost": 0.01,
+    "restored clusters completed": 0.01,
+    "majorities recovered": 0.05,
+}
 
 
 def replay_command(seed: int) -> str:

@@ -7,16 +7,26 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from itertools import combinations
 
+from mosaik import ConsensusConfig
 from mosaik.consensus import Parameters
 from tests.simulation.checks.read_lease import CLOCK_RATES, READ_LEASES
 from tests.simulation.core.network import RELIABLE, LinkQuality
 
-__all__ = ["FAULTS", "GROUP", "NodePlan", "Scenario", "draw_scenario", "with_leases"]
+__all__ = [
+    "FAULTS",
+    "GROUP",
+    "STORE_FAULTS",
+    "NodePlan",
+    "Scenario",
+    "draw_scenario",
+    "with_leases",
+]
 
 GROUP = bytes(range(32))
+_PRODUCTION = ConsensusConfig().parameters(GROUP, volatile=False)
 
 #: The fault types of a random scenario, with their relative frequency. A scenario can also name
-#: "change settings" and "change read lease".
+#: "change settings", "change read lease", and those of `STORE_FAULTS`.
 FAULTS: Mapping[str, int] = {
     "crash": 4,
     "crash leader": 4,
@@ -36,6 +46,13 @@ FAULTS: Mapping[str, int] = {
     "leave": 1,
     "join": 3,
     "corrupt snapshot": 2,
+}
+#: The faults after which a process reopens its store, or a store loses what it has acknowledged.
+STORE_FAULTS: Mapping[str, int] = {
+    "reopen": 6,
+    "failed sync": 10,
+    "power loss": 6,
+    "lost applied entry": 4,
 }
 
 
@@ -76,6 +93,8 @@ class Scenario:
         read_lease: The duration of a read lease at the start, or 0 for none.
         read_every: Mean time between additional reads at any node, or 0 for none.
         clock_rates: Each process draws the speed of its clock from these. If empty, clocks are exact.
+        restored: The first node starts from a backup, as a new cluster that waits for `expect` members.
+        heals_majority: After the faults, a bare majority must recover before the other nodes return.
     """
 
     nodes: tuple[NodePlan, ...] = (NodePlan(), NodePlan(), NodePlan())
@@ -103,6 +122,8 @@ class Scenario:
     read_lease: float = 0.0
     read_every: float = 0.0
     clock_rates: tuple[float, ...] = ()
+    restored: bool = False
+    heals_majority: bool = False
 
     def parameters(self, plan: NodePlan) -> Parameters:
         """Return the parameters of a node, with timeouts that are shorter than the defaults."""
@@ -113,6 +134,7 @@ class Scenario:
             election_timeout_jitter=self.jitter,
             bootstrap_delay=0.5,
             bootstrap_expect=self.expect,
+            has_bootstrap_expect=self.restored,
             max_voters=self.max_voters,
             dead_voter_timeout=4.0,
             read_lease=self.read_lease,
@@ -183,6 +205,8 @@ def draw_scenario(rng: random.Random) -> Scenario:
     # testing).
     faults = {name: weight for name, weight in FAULTS.items() if rng.random() < 0.6}
     faults["isolate leader"] = FAULTS["isolate leader"]
+    if rng.random() < 0.35:
+        faults |= STORE_FAULTS
     observers = sum(1 for node in nodes if node.observer)
     drawn = Scenario(
         nodes=nodes,
@@ -204,5 +228,8 @@ def draw_scenario(rng: random.Random) -> Scenario:
         max_voters=rng.choice((3, 5, 5)),
         reset_on_state_loss=rng.random() < 0.5,
         snapshot_every=rng.choice((0, 0, 0, 1, 5, 30, 60, 100)),
+        delay=rng.choice((0.0, _PRODUCTION.commit_delay, _PRODUCTION.confirm_delay)),
+        restored=not volatile and rng.random() < 0.1,
+        heals_majority=rng.random() < 0.4,
     )
     return with_leases(drawn, rng.choice(READ_LEASES)) if rng.random() < 0.25 else drawn

@@ -44,6 +44,7 @@ from tests.simulation.core.faults import Faults
 from tests.simulation.core.network import SimNetwork
 from tests.simulation.core.node import SimNode
 from tests.simulation.core.recovery import Recovery
+from tests.simulation.core.restore import restore
 from tests.simulation.core.scenario import NodePlan, Scenario, draw_scenario
 from tests.simulation.core.show import Names, Show
 from tests.simulation.core.snapshots import Snapshots
@@ -111,6 +112,8 @@ class Simulation:
         for plan in self.scenario.nodes:
             self.add(plan)
         peers = list(self.nodes)
+        if self.scenario.restored:
+            restore(self.ledger, self.nodes[peers[0]])
         hidden = [(peers[one], peers[other]) for one, other in self.scenario.hidden]
         both_ways = hidden + [(other, one) for one, other in hidden]
         self.network.cut.update(both_ways)
@@ -190,7 +193,7 @@ class Simulation:
             damage()
         cluster = self.ledger.cluster(view.cluster_id) if node.applied else None
         if node.applied > node.store.last:
-            self.ledger.counts["reopens without an applied entry"] += 1
+            self.ledger.counts["applied entries lost"] += 1
         try:
             node.start(self.now, self.rng, cluster)
         except ClusterLost as error:

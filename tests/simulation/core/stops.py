@@ -14,10 +14,10 @@ from tests.simulation.checks.ledger import ClusterLedger, Ledger
 from tests.simulation.checks.violation import Property
 from tests.simulation.core.node import SimNode
 
-__all__ = ["check_stop", "configurations_in_force", "has_trusted_voter"]
+__all__ = ["check_stop", "has_trusted_voter", "why_stalled"]
 
 
-def configurations_in_force(
+def _configurations_in_force(
     cluster: ClusterLedger, nodes: Sequence[SimNode]
 ) -> list[Configuration]:
     """Return the committed configuration, and each later one that may still be committed.
@@ -54,7 +54,7 @@ def check_stop(
     """Require that what a replica's error says is true."""
     cluster = ledger.cluster(node.cluster_id)
     if isinstance(error, StoragePoisoned):
-        configurations = configurations_in_force(cluster, nodes)
+        configurations = _configurations_in_force(cluster, nodes)
         is_true = not all(has_trusted_voter(each, nodes) for each in configurations)
     else:
         applied = cluster.committed[node.applied - 1]
@@ -68,3 +68,38 @@ def check_stop(
             for other in nodes
         )
     ledger.require(is_true, Property.JUSTIFIED_STOP, f"{node.name} stops, wrongly: {error}")
+
+
+def why_stalled(
+    cluster: ClusterLedger, nodes: Sequence[SimNode], absent: Collection[SimNode] = ()
+) -> str:
+    """Return why a cluster cannot be expected to commit without the `absent` nodes, or an empty string.
+
+    A node that is down counts if it will start with its store.
+    """
+    present = [
+        node
+        for node in nodes
+        if node not in absent and not node.left and (node.up or not node.parameters.volatile)
+    ]
+    # A replica with a suspect tail is not part of any quorum until a leader has repaired it.
+    intact = [node for node in present if not node.has_suspect_tail]
+    configurations = _configurations_in_force(cluster, nodes)
+
+    def has_majority(among: Collection[SimNode]) -> bool:
+        replicas = {node.replica for node in among}
+        voters = (each.voters for each in configurations)
+        return all(2 * len(replicas.intersection(each)) > len(each) for each in voters)
+
+    if not has_majority(present):
+        fate = "lost their memory" if configurations[0].volatile else "were wiped, left or stopped"
+        return f"too many voters {fate}"
+    if not has_majority(intact):
+        return "too many voters have suspect tails"
+    untrusted = {node.replica for node in present if not node.store.is_trusted}
+    for configuration in configurations:
+        if untrusted.intersection(configuration.voters) and not has_trusted_voter(
+            configuration, intact
+        ):
+            return "no voter has a trusted store"
+    return ""

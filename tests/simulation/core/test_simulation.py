@@ -14,12 +14,15 @@ from pathlib import Path
 import pytest
 
 from mosaik.consensus import Submit
-from mosaik.consensus.raft import election, leader
+from mosaik.consensus.raft import election, leader, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.peers import Progress
 from tests.consensus.mutants import counts_old_terms, scenarios
 from tests.consensus.mutants.mutant import nothing
+from tests.consensus.rules.helpers import do, group
+from tests.planting import edits, skips
 from tests.simulation.core import Property, Scenario, Simulation, Violation
+from tests.simulation.core.network import LinkQuality
 from tests.simulation.core.runner import (
     MIN_COVERAGE,
     MIN_SEEDS,
@@ -30,6 +33,8 @@ from tests.simulation.core.runner import (
 from tests.simulation.core.runner import (
     summary as new_summary,
 )
+from tests.simulation.core.stops import why_stalled
+from tests.simulation.seeds import EXCUSED
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -56,6 +61,9 @@ SPECIAL = {
     "split votes": scenarios.SPLIT,
     "compaction": replace(scenarios.GROWTH, snapshot_every=3, tail_entries=4),
     "growth": scenarios.GROWTH,
+    "untrusted stores": scenarios.UNTRUSTED,
+    "lost applied entries": scenarios.LOST_ENTRIES,
+    "restored": scenarios.RESTORED,
     "changing leases": scenarios.CHANGING_LEASES,
     "bootstrap": scenarios.BOOTSTRAP,
     "overlapping proposals": scenarios.OVERLAP,
@@ -108,7 +116,8 @@ def test_summary_shows_replay_command_of_failing_seed() -> None:
 def test_summary_fails_if_counter_is_below_minimum(missing: str) -> None:
     summary = new_summary()
     for seed in range(MIN_SEEDS):
-        reached = Counter({name: 1 for name in MIN_COVERAGE if name != missing or seed})
+        is_enough = seed + 1 >= MIN_COVERAGE[missing] * MIN_SEEDS
+        reached = Counter({name: 1 for name in MIN_COVERAGE if name != missing or not is_enough})
         summary.add(SeedResult(seed, 0, 1, reached))
     assert not summary.passed
     assert any(missing in line for line in summary.lines() if "low coverage" in line)
@@ -162,7 +171,7 @@ def test_liveness_is_violated_if_suspect_replica_never_catches_up() -> None:
 
 def churn(seeds: range) -> None:
     for seed in seeds:
-        Simulation(seed, replace(scenarios.CHURN, seconds=32.0)).run()
+        Simulation(seed, replace(scenarios.CHURN, seconds=5.0)).run()
 
 
 @pytest.mark.slow
@@ -177,3 +186,50 @@ def test_unanswered_command_is_detected() -> None:
         with pytest.raises(Violation, match="neither accepted nor rejected"):
             # some commands arrive without a leader and are rejected before they reach the bug
             churn(range(5))
+
+
+def test_unanswered_read_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    lossy = Scenario(
+        expect=3, seconds=3.0, fault_every=0.0, read_every=0.05, quality=LinkQuality(loss=0.1)
+    )
+    Simulation(0, lossy).run()
+    skips(read_index.resend_forwarded).plant(monkeypatch)
+    with pytest.raises(Violation, match="neither accepted nor rejected ReadRequest"):
+        Simulation(0, lossy).run()
+
+
+def test_liveness_is_violated_if_majority_cannot_commit_alone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    quiet = Scenario(expect=3, seconds=2.0, fault_every=0.0, heals_majority=True)
+    assert Simulation(0, quiet).run().ledger.counts["majorities recovered"]
+    edits(
+        leader._quorum_index,
+        "index = committed_index(voters, indices)",
+        "index = min(indices.values())",
+    ).plant(monkeypatch)
+    Simulation(0, replace(quiet, heals_majority=False)).run()
+    with pytest.raises(Violation, match="commits nothing without"):
+        Simulation(0, quiet).run()
+
+
+def test_stale_configuration_without_majority_excuses_no_standstill() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "node 4 observer", "bond all", "run 1", "cut 4/1,2,3")
+    do(transcript, "leave 3", "run 1", "leave 2", "run 1")
+    nodes = list(transcript.nodes.values())
+    first, stale = nodes[0], nodes[3]
+    assert stale.core is not None
+    assert len(stale.core.view.configuration.voters) == 3
+    cluster = transcript.ledger.cluster(first.cluster_id)
+    assert why_stalled(cluster, nodes) == ""
+    assert why_stalled(cluster, nodes, [first]) == "too many voters were wiped, left or stopped"
+
+
+def test_summary_shows_how_many_seeds_were_excused_and_why() -> None:
+    summary = new_summary()
+    for seed in range(4):
+        summary.add(SeedResult(seed, 0, 1, Counter([] if seed else [EXCUSED + "no quorum"])))
+    assert "1 seeds (25.0%) ended in an excused standstill:\n      1 no quorum" in "\n".join(
+        summary.lines()
+    )

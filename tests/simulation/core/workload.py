@@ -26,9 +26,6 @@ from tests.simulation.core.node import SimNode
 
 __all__ = ["Workload"]
 
-#: Virtual seconds within which a node must accept or reject a command.
-ANSWER_TIMEOUT = 30.0
-
 
 @dataclass
 class _Request:
@@ -37,7 +34,6 @@ class _Request:
     node: SimNode
     generation: int
     cluster_id: bytes
-    sent_at: float
     item: Input
     min_index: int = 0
     accepted: Accepted | None = None
@@ -67,25 +63,25 @@ class Workload:
         token = self._tokens[process] = self._tokens.get(process, 0) + 1
         return token
 
-    def _register(self, node: SimNode, token: int, item: Input, now: float) -> _Request:
-        request = _Request(node, node.generation, node.cluster_id, now, item)
+    def _register(self, node: SimNode, token: int, item: Input) -> _Request:
+        request = _Request(node, node.generation, node.cluster_id, item)
         self._requests[node.name, node.generation, token] = request
         return request
 
-    def submit(self, node: SimNode, count: int, *named: bytes, now: float = 0.0) -> Submit:
+    def submit(self, node: SimNode, count: int, *named: bytes) -> Submit:
         """Return an input that proposes the `named` payloads, or else `count` unique ones."""
         token = self._token(node)
         self._commands += 1
         payloads = named or tuple(b"%d.%d" % (self._commands, number) for number in range(count))
         item = Submit(token, payloads)
-        self._register(node, token, item, now)
+        self._register(node, token, item)
         return item
 
     def read(self, node: SimNode) -> ReadRequest:
         """Return an input for a read, which must reflect everything that is committed now."""
         token = self._token(node)
         item = ReadRequest(token)
-        request = self._register(node, token, item, 0.0)
+        request = self._register(node, token, item)
         request.min_index = (
             len(self.ledger.cluster(node.cluster_id).committed) if node.cluster_id else 0
         )
@@ -95,14 +91,14 @@ class Workload:
         """Return an input that requests a leadership transfer."""
         token = self._token(node)
         item = TransferLeadership(token, peer)
-        self._register(node, token, item, 0.0)
+        self._register(node, token, item)
         return item
 
     def leave(self, node: SimNode, replica_of: bytes | None = None) -> Leave:
         """Return an input that removes the given peer, or by default the node itself."""
         token = self._token(node)
         item = Leave(token, peer=replica_of)
-        self._register(node, token, item, 0.0)
+        self._register(node, token, item)
         return item
 
     def on_result(self, node: SimNode, answer: Accepted | Refused | ReadReady | Done) -> None:
@@ -135,19 +131,14 @@ class Workload:
             "when the read started",
         )
 
-    def require_all_answered(self, now: float) -> None:
-        """Require that every old command of a running process was accepted or rejected.
-
-        Reads are exempt. They may wait for a lost message, and the real driver times them out.
-        """
-        for request in self._requests.values():
-            alive = request.node.up and request.generation == request.node.generation
-            old = isinstance(request.item, Submit) and request.sent_at < now - ANSWER_TIMEOUT
-            self.ledger.require(
-                not (alive and old and request.accepted is None),
-                Property.ANSWERED,
-                f"{request.node.name} has neither accepted nor rejected {request.item}",
-            )
+    def unanswered(self) -> list[tuple[SimNode, Input]]:
+        """Return the requests to running cores that have had no result."""
+        return [
+            (request.node, request.item)
+            for request in self._requests.values()
+            if request.node.up and request.generation == request.node.generation
+            if request.accepted is None
+        ]
 
     def on_commit(self, node: SimNode) -> None:
         """Complete the accepted commands that the node's commit index has passed."""

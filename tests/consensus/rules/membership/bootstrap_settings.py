@@ -15,6 +15,7 @@ from tests.consensus.rules.helpers import core_of, do, feed, group
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, replaces, skips
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 
@@ -167,7 +168,8 @@ def survivor_uses_on_state_loss_of_log() -> None:
     ),
 )
 def leader_records_settings_in_older_log() -> None:
-    transcript = group(1)
+    # The older configuration is put into the core's memory alone, so the log contradicts it.
+    transcript = group(1, ignored=frozenset({Property.LATEST_CONFIGURATION}))
     core = core_of(transcript, 1)
     older = type(core.configuration)(core.configuration.members)
     core.summary.configs[-1] = (core.config_index, older)

@@ -1,0 +1,38 @@
+"""Mutants of the rules for stores that have failed or were restored."""
+
+from __future__ import annotations
+
+import pytest
+
+from mosaik.consensus.faults import applied, sync_failure
+from mosaik.consensus.raft import leader
+from tests.consensus.mutants.mutant import mutant
+from tests.consensus.mutants.scenarios import LOST_ENTRIES, RESTORED, UNTRUSTED
+from tests.planting import edits, returns
+from tests.simulation.core import Property
+
+__all__: list[str] = []
+
+
+@mutant(Property.TRUSTED_COPY, scenario=UNTRUSTED)
+def untrusted_stores_commit_alone(patch: pytest.MonkeyPatch) -> None:
+    returns(leader._trusted_voters, None).plant(patch)
+
+
+@mutant(Property.JUSTIFIED_STOP, scenario=UNTRUSTED)
+def every_untrusted_replica_stops(patch: pytest.MonkeyPatch) -> None:
+    edits(
+        sync_failure.require_trusted_voter, "if not durable_voters(", "if True or durable_voters("
+    ).plant(patch)
+
+
+@mutant(Property.JUSTIFIED_STOP, scenario=LOST_ENTRIES)
+def a_replica_stops_before_it_has_asked_for_a_lost_entry(patch: pytest.MonkeyPatch) -> None:
+    edits(
+        applied.require_holder, "state.lacking >= state.members | core.peers.keys()", "True"
+    ).plant(patch)
+
+
+@mutant(Property.RESTORED_WAITS, scenario=RESTORED)
+def a_restored_cluster_accepts_commands_at_once(patch: pytest.MonkeyPatch) -> None:
+    edits(leader.on_submit, "core.configuration.awaited_members and", "False and").plant(patch)
