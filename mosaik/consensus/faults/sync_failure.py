@@ -8,8 +8,8 @@ suspect tail (`corrupt_tail`). But a leader can send them again only if another 
 
 So an entry is committed only when a *trusted* voter is among those that store it (`raft.leader`): one that is
 durable and whose store has not failed. Every acknowledgement says whether the store is trusted. If no voter
-is, nothing can ever be committed, and the replica stops. It does so only if no voter has reported a longer
-log. Otherwise its configuration may be an old one, and a later one may have a trusted voter.
+is, nothing can ever be committed, and the replica stops. It does so only if its configuration lists it, and
+no voter has reported a longer log. Otherwise a later configuration may have a trusted voter.
 
 The leader never removes the last trusted voter. The removal waits until another voter has a trusted store, or
 the untrusted voters have left. A leader that wants to leave may therefore hand over to that voter, even
@@ -39,8 +39,8 @@ def require_trusted_voter(core: Core) -> None:
     No entry could then be committed, because a commit needs a copy that survives a power loss.
     """
     state = core.sync_failure
-    # With a suspect tail, the replica may not know the current voters.
-    if not state.remedy or core.suspect or not core.configuration.voters:
+    # The replica may not know the current voters with a suspect tail, or before the entry that adds it.
+    if not state.remedy or core.suspect or core.configuration.find(core.me) is None:
         return
     if not durable_voters(core.configuration, {*state.peers, core.me.peer}) and not _is_behind(
         core

@@ -137,7 +137,7 @@ def status_of_untrusted_voter_holds_back_removal() -> None:
     "if the last trusted voter and an untrusted leader both leave, the leader goes first",
     bug(
         "each waits for the other",
-        replaces(transfer._is_leaving, lambda core, voter: voter in core.reconfigure.removals),
+        replaces(transfer._is_leaving, lambda core, replica: replica in core.reconfigure.removals),
     ),
 )
 def trusted_and_untrusted_voter_leave_together() -> None:
@@ -166,28 +166,31 @@ def untrusted_learner_does_not_succeed_last_voter() -> None:
     assert matching(lines, f"n1 answers: refused: {LAST_VOTER}"), lines
 
 
-_TRUSTS_OLD_CONFIGURATION = bug(
-    "it judges by the configuration that it has", returns(sync_failure._is_behind, False)
-)
-
-
 @rule(
     "an untrusted learner does not stop at an old configuration without a trusted voter",
-    _TRUSTS_OLD_CONFIGURATION,
+    bug(
+        "it judges by a configuration from before it joined",
+        edits(
+            sync_failure.require_trusted_voter,
+            "core.configuration.find(core.me) is None",
+            "not core.configuration.voters",
+        ),
+    ),
 )
 def untrusted_learner_replays_old_configuration() -> None:
-    """n1 was once the only voter. The learner receives the log one entry at a time."""
-    transcript = group(1, more="message=1 window=1")
-    do(transcript, "node 2", "bond all", "run 4")
-    with_untrusted(transcript, 1, led_by=2)
-    lines = do(transcript, "node 3 observer", "reopen 3 untrusted", "bond all", "run 2")
-    assert not matching(lines, "n3 stops"), lines
-    assert core_of(transcript, 3).log.last == core_of(transcript, 2).log.last
+    """The only voter was once on n1, which is untrusted now. The learner gets one entry at a time."""
+    for learner, start in ((4, ("node 4",)), (1, ("crash 1", "wipe 1", "start 1"))):
+        transcript = group(1, more="message=1 window=1")
+        do(transcript, "node 2 3", "bond all", "run 4")
+        with_untrusted(transcript, 1, led_by=2)
+        lines = do(transcript, *start, f"reopen {learner} untrusted", "bond all", "run 2")
+        assert not matching(lines, f"n{learner} stops"), lines
+        assert core_of(transcript, learner).log.last == core_of(transcript, 2).log.last
 
 
 @rule(
     "an untrusted voter does not stop if it has missed the promotion of a trusted one",
-    _TRUSTS_OLD_CONFIGURATION,
+    bug("it judges by the configuration that it has", returns(sync_failure._is_behind, False)),
 )
 def untrusted_voter_missed_promotion_of_trusted_one() -> None:
     transcript = group(1, 2)
