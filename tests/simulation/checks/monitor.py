@@ -251,7 +251,6 @@ def _on_commit_advanced(
     )
     raft.check_commit_rule(ledger, node, view.term, new[-1])
     raft.check_commit_quorum(ledger, cluster, node, view.term, new[-1], configurations)
-    raft.check_trusted_copy(ledger, cluster, node, view.term, new[-1], configurations)
     cluster.committed.extend(new)
     cluster.commit_terms.extend([view.term] * len(new))
     for entry in new:
@@ -263,15 +262,18 @@ def _on_leader_reset(ledger: Ledger, node: MonitoredNode, before: View) -> None:
     """Record the commit of an `ABANDON` entry by a leader that reset itself in the same step.
 
     The view no longer shows that commit, but the disk still has the entries. If they are not on a
-    majority, the leader reset itself for another reason.
+    majority with a trusted store, the leader reset itself for another reason.
     """
     voters = before.configuration.voters
-    acked = ledger.cluster(before.cluster_id).acked.get(before.term, {})
+    cluster = ledger.cluster(before.cluster_id)
+    acked = cluster.acked.get(before.term, {})
     entries = node.store.range(node.commit + 1, node.store.last)
     while entries and entries[-1].term == before.term:
         end = entries[-1].index
         agreeing = sum(1 for v in voters if v == node.replica or acked.get(v, 0) >= end)
-        if agreeing > len(voters) // 2:
+        if agreeing > len(voters) // 2 and raft.has_trusted_copy(
+            cluster, node, before.term, end, voters
+        ):
             if any(entry.kind is EntryKind.ABANDON for entry in entries):
                 _on_commit_advanced(ledger, node, before, entries, (before.configuration,))
             return

@@ -37,8 +37,8 @@ __all__ = [
     "check_one_vote",
     "check_state_machine_safety",
     "check_truncation",
-    "check_trusted_copy",
     "check_vote_is_durable",
+    "has_trusted_copy",
     "on_append_reply",
     "on_vote_persisted",
     "on_vote_reply",
@@ -272,9 +272,9 @@ def check_commit_quorum(
     newest: Entry[Any],
     configurations: tuple[Configuration, ...],
 ) -> None:
-    """Require that a committed entry is on the disks of a majority.
+    """Require that a committed entry is on the disks of a majority, and on a trusted one.
 
-    That must hold in the current configuration, and also in the one under which the entry was
+    There must be a majority in the current configuration, and also in the one under which the entry was
     appended. A replica that lacks the newer configuration uses the older one to decide whether its
     corrupt tail was committed.
 
@@ -297,25 +297,21 @@ def check_commit_quorum(
         at_append is not None and not has_majority(at_append)
     ):
         ledger.fail(Property.COMMIT_QUORUM, f"{node.name} committed {newest} without a majority")
-
-
-def check_trusted_copy(
-    ledger: Ledger,
-    cluster: ClusterLedger,
-    node: MonitoredNode,
-    term: int,
-    newest: Entry[Any],
-    configurations: tuple[Configuration, ...],
-) -> None:
-    """Require that a voter has stored a committed entry before any sync of its store failed."""
-    acked = cluster.trusted_acked.get(term, {})
-    if node.store.is_trusted:
-        acked = {**acked, node.replica: node.store.last}
     voters = (voter for configuration in configurations for voter in configuration.voters)
-    if not any(acked.get(voter, 0) >= newest.index for voter in voters):
+    if not has_trusted_copy(cluster, node, term, newest.index, voters):
         ledger.fail(
             Property.TRUSTED_COPY, f"{node.name} committed {newest} on untrusted stores alone"
         )
+
+
+def has_trusted_copy(
+    cluster: ClusterLedger, node: MonitoredNode, term: int, index: int, voters: Iterable[Replica]
+) -> bool:
+    """Return whether a voter has stored the leader's log up to `index` while its store was trusted."""
+    acked = cluster.trusted_acked.get(term, {})
+    if node.store.is_trusted:
+        acked = {**acked, node.replica: node.store.last}
+    return any(acked.get(voter, 0) >= index for voter in voters)
 
 
 def check_one_change(

@@ -26,6 +26,7 @@ class SimNode(MonitoredNode):
         paused: Whether inputs are queued until the node resumes.
         left: Whether it has left the group permanently, or has stopped with an error.
         applied: The last index that the process applied before it last reopened its store, or 0.
+        holders: The nodes whose stores have had that entry ever since.
         clock_rate: The speed of its monotonic clock.
     """
 
@@ -37,6 +38,7 @@ class SimNode(MonitoredNode):
         self.paused = False
         self.left = False
         self.applied = 0
+        self.holders: list[SimNode] = []
         self.queued: list[Input] = []
         self.wake_at = float("inf")
         self.deadline = float("inf")

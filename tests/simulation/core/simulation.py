@@ -174,6 +174,7 @@ class Simulation:
         if self.scenario.clock_rates:
             node.clock_rate = self.rng.choice(self.scenario.clock_rates)
         node.applied = 0
+        stops.update_holders(self.ledger, node, list(self.nodes.values()))
         node.start(self.now, self.rng)
         self.step(node, ())
 
@@ -194,6 +195,7 @@ class Simulation:
         cluster = self.ledger.cluster(view.cluster_id) if node.applied else None
         if node.applied > node.store.last:
             self.ledger.counts["applied entries lost"] += 1
+        stops.update_holders(self.ledger, node, list(self.nodes.values()))
         try:
             node.start(self.now, self.rng, cluster)
         except ClusterLost as error:

@@ -14,7 +14,7 @@ from tests.simulation.checks.ledger import ClusterLedger, Ledger
 from tests.simulation.checks.violation import Property
 from tests.simulation.core.node import SimNode
 
-__all__ = ["check_stop", "has_trusted_voter", "why_stalled"]
+__all__ = ["check_stop", "has_trusted_voter", "update_holders", "why_stalled"]
 
 
 def _configurations_in_force(
@@ -48,6 +48,31 @@ def has_trusted_voter(configuration: Configuration, nodes: Collection[SimNode]) 
     )
 
 
+def update_holders(ledger: Ledger, opened: SimNode, nodes: Sequence[SimNode]) -> None:
+    """Update `SimNode.holders` when a node opens its store, which may have lost entries.
+
+    A store that lacked an entry may still get it from a delayed message. No replica can rule that out.
+    """
+    opened.holders = [each for each in nodes if _has_applied_entry(ledger, each, opened)]
+    for node in nodes:
+        if opened in node.holders and not _has_applied_entry(ledger, opened, node):
+            node.holders.remove(opened)
+
+
+def _has_applied_entry(ledger: Ledger, holder: SimNode, node: SimNode) -> bool:
+    """Return whether the store of `holder` has the entry that `node` applied before its reopening."""
+    store = holder.store
+    if not node.applied or store.hard_state.cluster_id != node.cluster_id:
+        return False
+    applied, stored = (
+        ledger.cluster(node.cluster_id).committed[node.applied - 1],
+        store.entry(node.applied),
+    )
+    return store.last_pruned.index >= node.applied or (
+        stored is not None and stored.checksum == applied.checksum
+    )
+
+
 def check_stop(
     ledger: Ledger, node: SimNode, error: ClusterLost | StoragePoisoned, nodes: Sequence[SimNode]
 ) -> None:
@@ -57,16 +82,8 @@ def check_stop(
         configurations = _configurations_in_force(cluster, nodes)
         is_true = not all(has_trusted_voter(each, nodes) for each in configurations)
     else:
-        applied = cluster.committed[node.applied - 1]
-        is_true = not any(
-            other.store.hard_state.cluster_id == cluster.id
-            and cluster.configuration.find(other.replica) is not None
-            and (
-                other.store.last_pruned.index >= applied.index
-                or ((own := other.store.entry(applied.index)) and own.checksum == applied.checksum)
-            )
-            for other in nodes
-        )
+        members = (each for each in node.holders if cluster.configuration.find(each.replica))
+        is_true = not any(_has_applied_entry(ledger, each, node) for each in members)
     ledger.require(is_true, Property.JUSTIFIED_STOP, f"{node.name} stops, wrongly: {error}")
 
 
