@@ -19,7 +19,7 @@ HOSTS_STAMP := $(HOSTS)/.installed-$(KEY)
 HOSTS_INSTALL := $(HOSTS)/bin/python -m pip install --quiet --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-landing test-slow test-all test-macos test-windows test-etcd test-hosts test-deploy test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
+.PHONY: help install demo test test-landing test-slow test-all test-macos test-windows test-etcd test-hosts test-deploy test-release check check-systems fix docs bench simulate mutate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -40,6 +40,7 @@ help:
 	@echo "make docs              build the documentation site into .mosaik/site"
 	@echo "make bench             compare the backends, and mosaik with PostgreSQL, etcd, PySyncObj and hashicorp/raft"
 	@echo "make simulate          run the deterministic simulator; ARGS=--help lists its options"
+	@echo "make mutate            list the changes of the consensus core that no test notices; ARGS=--help lists its options"
 	@echo "make cards             run the conformance kit on every backend"
 	@echo "make golden            record the golden files of the formats and the public names"
 	@echo "make messages          compile the protobuf messages of etcd's protocol"
@@ -132,6 +133,10 @@ bench: $(DEV_STAMP)
 # Options: make simulate ARGS="--seed 17 --trace"
 simulate: $(DEV_STAMP)
 	@$(BIN)/python -m tests.simulation $(ARGS)
+
+# It is not part of CI. Options: make mutate ARGS="raft/lease.py", or ARGS="--sample 50 --seed 7"
+mutate: $(DEV_STAMP)
+	@$(BIN)/python -m tests.mutation $(ARGS)
 
 # Options: make cards ARGS="--backend sqlite --write"
 cards: $(DEV_STAMP)
