@@ -200,3 +200,13 @@ def test_codec_rejects_oversized_replica_id(peer: bytes, store: bytes) -> None:
     )
     with pytest.raises(CodecError, match="length"):
         envelope_codec.decode(msgspec.msgpack.encode(envelope))
+
+
+def test_follower_keeps_its_tail_if_the_replacement_has_a_broken_chain() -> None:
+    transcript, leader, follower = two_nodes()
+    broken = append(follower, previous=7)
+    play(transcript, "submit 1 b", "deliver 1>2 persist=2")
+    log = follower.log.last
+    deliver(transcript, leader, follower, broken)
+    assert follower.log.last == log
+    assert f"n2 reports: {EventKind.BUG}" in "\n".join(transcript.lines)

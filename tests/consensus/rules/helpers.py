@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TypeVar
+
 import pytest
 
-from mosaik.consensus import Input, Received, View
+from mosaik.consensus import Consensus, EventKind, Input, Received, View
 from mosaik.consensus.membership import durability
 from mosaik.consensus.messages import AnyBody, Envelope, Phase, Status, Target
 from mosaik.consensus.state.core import Core
@@ -15,19 +18,25 @@ from tests.consensus.transcript import Transcript
 from tests.simulation.core import Property
 
 __all__ = [
+    "consensus_of",
     "core_of",
     "do",
     "feed",
     "group",
+    "in_flight",
     "inject",
     "kinds",
     "matching",
     "mixed_group",
+    "raises",
     "replicate",
+    "reports",
     "status",
     "view_of",
     "voters",
 ]
+
+B = TypeVar("B")
 
 
 def group(*numbers: int, more: str = "", ignored: frozenset[Property] = frozenset()) -> Transcript:
@@ -76,16 +85,44 @@ def matching(lines: list[str], start: str) -> list[str]:
     return [line for line in lines if line.startswith(start)]
 
 
-def core_of(transcript: Transcript, number: int) -> Core:
+def consensus_of(transcript: Transcript, number: int) -> Consensus:
     node = transcript._one(str(number))
     assert node.core is not None
-    return node.core._core
+    return node.core
+
+
+def core_of(transcript: Transcript, number: int) -> Core:
+    return consensus_of(transcript, number)._core
 
 
 def view_of(transcript: Transcript, number: int) -> View:
-    node = transcript._one(str(number))
-    assert node.core is not None
-    return node.core.view
+    return consensus_of(transcript, number).view
+
+
+def in_flight(transcript: Transcript, sender: int, receiver: int, kind: type[B]) -> list[B]:
+    """Return the messages of one type that are on their way from one node to another."""
+    source, destination = transcript._one(str(sender)), transcript._one(str(receiver))
+    return [
+        outgoing.envelope.body
+        for node, outgoing in transcript._under_way
+        if node is source
+        and outgoing.peer == destination.peer
+        and isinstance(outgoing.envelope.body, kind)
+    ]
+
+
+def reports(transcript: Transcript, number: int, kind: EventKind) -> list[str]:
+    """Return the details of all events of one kind that a node has reported."""
+    return [it.detail for name, it in transcript.events if name == f"n{number}" and it.kind is kind]
+
+
+def raises(error: type[Exception], function: Callable[[], object]) -> bool:
+    """Return whether a call raises. A rule must fail by an assertion, which `pytest.raises` does not."""
+    try:
+        function()
+    except error:
+        return True
+    return False
 
 
 def kinds(core: Core) -> list[EntryKind]:

@@ -132,3 +132,32 @@ def test_log_evicts_large_tail_incrementally() -> None:
     for _ in range(3):
         model.append([0])
     assert model.log.entry(9_000) is None
+
+
+def test_log_returns_exact_ranges_that_begin_or_end_inside_a_run() -> None:
+    model = Model()
+    model.append([10, 50, 200, 0, 30, 70])
+    model.append([100, 100])
+    model.check()
+    model.truncate(4)
+    model.check()
+
+
+def test_log_time_is_that_of_the_last_entry_that_a_truncation_leaves() -> None:
+    log = Model().log
+    log.append(seal_runs(EntryKind.COMMAND, 1, 1, 1000, [b"a"], 0))
+    kept = log.last
+    log.append(seal_runs(EntryKind.COMMAND, 2, 1, 9000, [b"b"], kept.checksum))
+    log.truncate(2, kept)
+    assert log.last_time_ms == 1000
+
+
+def test_entries_truncated_during_their_write_do_not_become_stable() -> None:
+    model = Model()
+    model.append([0, 0, 0])
+    model.take(10_000)
+    model.truncate(2)
+    model.settle()
+    model.take(10_000)  # This write has only the truncation.
+    model.settle()
+    assert model.log.stable == 1

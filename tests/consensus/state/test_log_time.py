@@ -166,3 +166,76 @@ def test_log_time_that_starts_while_the_timers_lag_is_not_ahead_later(is_elected
     assert clock.check(6) is None
     clock.tick(7, at(7))
     assert (clock.read(0), clock.check(7)) == (at(7), None)
+
+
+def test_entries_carry_a_wall_clock_that_is_ahead_within_the_tolerance() -> None:
+    clock = follower()
+    clock.tick(1, at(1.5))
+    assert (clock.read(0), clock.read(at(2))) == (at(1.5), at(2))
+
+
+@pytest.mark.parametrize(
+    ("now", "wall", "lease_now", "expected"),
+    [(5, 5, 5, 5), (0, 6, 6, 6), (5, 900, 5, 5)],
+    ids=["idle", "suspended", "wrong clock"],
+)
+def test_measure_counts_the_time_since_the_last_step_and_changes_nothing(
+    now: int, wall: int, lease_now: int, expected: int
+) -> None:
+    clock = follower()
+    assert clock.measure(now, at(wall), lease_now, 0) == at(expected)
+    assert clock.read(0) == at(0)
+
+
+@pytest.mark.parametrize("how", ["message", "election"])
+def test_doubt_that_was_made_up_is_not_added_again(how: str) -> None:
+    clock = follower()
+    clock.tick(6, at(6))
+    clock.follow(at(0), first=True)
+    if how == "message":
+        clock.follow(at(6), first=False)
+    else:
+        elect(clock, at(6))
+    clock.tick(6.1, at(900))
+    assert elect(clock, at(900)) == about(at(6.1))
+
+
+def test_doubt_outlasts_a_second_stall() -> None:
+    clock = follower()
+    clock.tick(6, at(6))
+    clock.follow(at(0), first=True)
+    clock.tick(9, at(9))
+    clock.follow(at(0.1), first=False)
+    clock.follow(at(3), first=False)
+    assert elect(clock, at(9)) == at(9)
+
+
+def test_short_stall_that_the_timers_have_missed_counts_once() -> None:
+    clock = follower()
+    clock.tick(0, at(1.2))  # The wall clock is 0.3 s ahead, and the timers have missed 0.9 s.
+    assert clock.check(0.9) is None
+    clock.tick(0.9, at(1.2))
+    assert clock.read(0) == at(1.2)
+
+
+def test_message_without_a_time_leaves_log_time_alone() -> None:
+    clock = follower()
+    clock.follow(0, first=True)
+    assert clock.read(0) == at(0)
+
+
+def test_new_term_restarts_the_wait_before_log_time_steps_forward() -> None:
+    clock = follower()
+    for now in (0, STEP_AFTER):
+        clock.tick(now, at(900 + now))
+        elect(clock, at(900 + now))
+        assert clock.step_forward(VOTERS[0], VOTERS) is None
+
+
+def test_wall_clock_is_reported_each_time_that_it_drifts_beyond_the_tolerance() -> None:
+    clock, reported = follower(), list[float]()
+    for error in (-0.9, 0.9, 1.1, 1.2, 0.4, 1.1):
+        clock.tick(0, at(error))
+        if clock.check(0):
+            reported.append(error)
+    assert reported == [1.1, 1.1]

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+import random
+
+from msgspec import structs
+
+from mosaik.consensus import Consensus
 from mosaik.consensus.faults import applied
-from tests.consensus.rules.helpers import core_of, do, group, inject, matching
+from mosaik.errors import ClusterLost
+from mosaik.primitives.hard_state import LogId
+from tests.consensus.rules.helpers import core_of, do, group, inject, matching, raises
 from tests.consensus.rules.rule import rule
 from tests.planting import bug, edits, skips
 
@@ -45,3 +52,33 @@ def late_status_does_not_prove_loss_of_applied_entry() -> None:
     lines = do(transcript, "run 4")
     assert not matching(lines, "n1 stops"), lines
     assert core_of(transcript, 1).commit_index > 3
+
+
+@rule(
+    "a replica does not start on a store that has dropped or replaced an entry that it has applied",
+    bug("the store is not compared", edits(applied.on_start, "require_unchanged(core)", "pass")),
+    bug(
+        "only the term is compared",
+        edits(applied.require_unchanged, "in (None, applied.checksum)", "!= -1"),
+    ),
+    bug(
+        "only the checksum is compared",
+        edits(applied.require_unchanged, "log.term_at(applied.index) == applied.term", "True"),
+    ),
+)
+def store_without_applied_entry_is_refused() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a b", "run 1")
+    node, taken = transcript._one("3"), transcript.snapshot_of(3, 4)
+    stored, last = node.store.recovered(node.peer, 8), taken.last_included
+
+    def is_refused(entry: LogId) -> bool:
+        recovered = structs.replace(stored, applied=entry, applied_metadata=taken.metadata)
+        return raises(
+            ClusterLost, lambda: Consensus(node.parameters, recovered, random.Random(0), 0)
+        )
+
+    assert not is_refused(last)
+    assert is_refused(last._replace(index=last.index + 1))
+    assert is_refused(last._replace(term=last.term + 1))
+    assert is_refused(last._replace(checksum=last.checksum ^ 1))

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from mosaik.consensus import Bonded, Parameters, RecoveredState, step
+from mosaik.consensus import Bonded, EventKind, Parameters, RecoveredState, step
 from mosaik.consensus.effects import Outgoing
 from mosaik.consensus.faults import rollback, volatile
 from mosaik.consensus.messages import (
@@ -24,11 +24,21 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.outbox import Outbox, SendContext
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.position import Cursor
-from tests.consensus.rules.helpers import core_of, do, group, inject, matching, mixed_group
+from tests.consensus.rules.helpers import (
+    core_of,
+    do,
+    group,
+    in_flight,
+    inject,
+    matching,
+    mixed_group,
+    reports,
+    view_of,
+)
 from tests.consensus.rules.membership.bootstrap_decision import proposal_without_third_voter
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import Replacement, bug, edits, replaces, returns
+from tests.planting import Replacement, bug, edits, replaces, returns, skips
 
 __all__: list[str] = []
 
@@ -299,6 +309,7 @@ def absent_observer_does_not_delay_loss() -> None:
     cores = [core_of(transcript, number) for number in (1, 2, 3)]
     assert len({core.cluster_id for core in cores}) == 1
     assert all(core.is_bootstrap_committed for core in cores)
+    assert "starting over" in "".join(reports(transcript, 1, EventKind.CLUSTER_LOST))
 
 
 @rule(
@@ -410,6 +421,7 @@ def empty_survivor_does_not_wait_for_blocked_one() -> None:
 @rule(
     "with `reset_on_state_loss`, a survivor discards a lost cluster",
     bug("it is kept", edits(volatile._declare_loss, "core.settings.reset_on_state_loss", "False")),
+    bug("its commands vanish without a report", skips(Core.report)),
 )
 def lost_cluster_is_discarded_if_configured() -> None:
     transcript = Transcript()
@@ -420,6 +432,9 @@ def lost_cluster_is_discarded_if_configured() -> None:
     core = core_of(transcript, 3)
     assert not core.state_loss.cluster_lost
     assert core.cluster_id != before
+    assert reports(transcript, 3, EventKind.CLUSTER_LOST) == [
+        f"{before[:5].hex()} is discarded, as configured"
+    ]
 
 
 @rule(
@@ -477,3 +492,23 @@ def sole_voter_defers_commands_until_term_is_durable() -> None:
     assert core.is_leader
     assert not matching(do(transcript, "submit 1 c"), "n1 answers: accepted")
     assert matching(do(transcript, "deliver"), "n1 answers: accepted")
+
+
+@rule(
+    "a survivor asks its peers for their logs as soon as a majority seems lost, and tells them its verdict",
+    bug(
+        "it asks only when the time to decide has come",
+        edits(volatile.on_status, "_request_statuses(core, state.check)", "pass"),
+    ),
+    bug("it keeps the verdict to itself", edits(volatile._declare_loss, "core.announce()", "pass")),
+)
+def survivor_asks_at_once_and_announces_loss() -> None:
+    transcript = group(1, 2, 3, more="volatile")
+    do(transcript, "node 4 volatile observer", "bond all", "run 2", "submit 1 a", "run 0.6")
+    do(transcript, "crash 1", "crash 2", "run 3", "start 1", "start 2", "bond 1 4", "bond 2 4")
+    do(transcript, "drop 4>3", "deliver persist=1 persist=2 1>4 2>4")
+    assert any(each.nonce for each in in_flight(transcript, 4, 3, Status))
+    for _ in range(200):
+        if not view_of(transcript, 4).lost:
+            do(transcript, "deliver", "tick 0.05")
+    assert any(each.lost for each in in_flight(transcript, 4, 3, Status))

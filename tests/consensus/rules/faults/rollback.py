@@ -8,15 +8,26 @@ from msgspec import structs
 
 from mosaik.consensus import EventKind, step
 from mosaik.consensus.faults import rollback
-from mosaik.consensus.membership import (
-    bootstrap,
-    leave,
+from mosaik.consensus.membership import bootstrap, leave
+from mosaik.consensus.messages import AppendEntries, InstallSnapshot, RolledBack, Status
+from mosaik.consensus.raft import election, follower, leader, snapshot
+from mosaik.consensus.state.core import Core
+from mosaik.primitives.entry import EntryKind, seal
+from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.position import Cursor
+from tests.consensus.rules.helpers import (
+    core_of,
+    do,
+    group,
+    in_flight,
+    inject,
+    matching,
+    reports,
+    view_of,
 )
-from mosaik.consensus.raft import follower, leader
-from tests.consensus.rules.helpers import core_of, do, group, matching
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces
+from tests.planting import bug, edits, replaces, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []
@@ -142,3 +153,65 @@ def quarantined_replica_forwards_removals() -> None:
     roll_back_second_node(transcript)
     do(transcript, "remove 2 4")
     assert matching(do(transcript, "run 20"), "n2 answers: done")
+
+
+@rule(
+    "a leader that learns of its own rollback stops leading at once",
+    bug("it goes on", edits(Core.quarantine, "self.become_follower(None)", "pass")),
+)
+def quarantined_leader_steps_down() -> None:
+    transcript = group(1, 2, 3)
+    inject(transcript, 2, 1, RolledBack(Cursor(1, 99), 0))
+    view = view_of(transcript, 1)
+    assert (view.quarantined, view.is_leader, view.leader) == (True, False, None)
+    assert in_flight(transcript, 1, 3, Status)[-1].quarantined
+    assert matching(do(transcript, "submit 1 a"), "n1 answers: refused")
+
+
+@rule(
+    "a leader's message that contradicts the receiver's term or its committed entries is reported as a "
+    "bug, and changes nothing",
+    bug("nothing is reported", skips(rollback.on_safety_violation)),
+    bug(
+        "a snapshot that contradicts them is downloaded",
+        edits(snapshot.on_install_snapshot, "last.index <= core.commit_index", "False"),
+    ),
+)
+def contradiction_is_reported_and_ignored() -> None:
+    transcript = group(1, 2, 3, ignored=frozenset({Property.NO_BUG_REPORTED}))
+    do(transcript, "submit 1 a", "run 1", "submit 1 b", "run 1")
+    before, taken = transcript.snapshot_of(1, 3).last_included, transcript.snapshot_of(1, 4)
+    last, time_ms = taken.last_included, core_of(transcript, 1).log.last_time_ms
+    other = last._replace(checksum=last.checksum ^ 1)
+
+    def entry_after(previous: LogId) -> AppendEntries:
+        entry = seal(EntryKind.COMMAND, previous.index + 1, 1, time_ms, b"x", previous.checksum)
+        return AppendEntries(1, previous, bytes(entry.sealed), 4, round=99)
+
+    for sender, receiver, body in (
+        (2, 1, AppendEntries(1, last, b"", 4, round=99)),
+        (2, 1, InstallSnapshot(1, taken)),
+        (1, 2, entry_after(before)),
+        (1, 2, entry_after(other)),
+        (1, 2, InstallSnapshot(1, structs.replace(taken, last_included=other))),
+    ):
+        view = view_of(transcript, receiver)
+        transcript.events.clear()
+        assert inject(transcript, sender, receiver, body) == []
+        assert len(reports(transcript, receiver, EventKind.BUG)) == 1, body
+        assert (view_of(transcript, receiver), transcript.downloads) == (view, {})
+
+
+@rule(
+    "a candidate remembers a vote, so that it detects a voter whose store has forgotten it",
+    bug(
+        "it remembers only acknowledged entries",
+        edits(election.on_request_vote_reply, "granted and not reply.pre_vote", "False"),
+    ),
+)
+def forgotten_vote_is_detected() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "save 3", "transfer 1 2", "deliver 1>2 persist=2 2>3 persist=3 3>2", "crash 3")
+    assert view_of(transcript, 2).is_leader
+    do(transcript, "drop all", "roll back 3", "start 3", "bond 2 3", "deliver 3>2")
+    assert in_flight(transcript, 2, 3, RolledBack) == [RolledBack(Cursor(2, 0), 0)]

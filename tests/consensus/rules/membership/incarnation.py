@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import step
-from mosaik.consensus.membership import (
-    leave,
-)
+from mosaik.consensus import Received, RecordFence, step
+from mosaik.consensus.membership import incarnation, leave
+from mosaik.consensus.messages import AbandonedNotice, Envelope, ReadIndexReply, RequestVote, Target
 from mosaik.consensus.state.core import Core
-from mosaik.consensus.state.membership import ReconfigureState
+from mosaik.consensus.state.membership import BootstrapState, DepartureState, ReconfigureState
 from mosaik.consensus.state.peers import PeerState
-from tests.consensus.rules.helpers import core_of, do, group, matching
+from mosaik.consensus.state.roles import LeaderState
+from tests.consensus.rules.helpers import (
+    core_of,
+    do,
+    feed,
+    group,
+    in_flight,
+    inject,
+    matching,
+    view_of,
+)
 from tests.consensus.rules.membership.reconfigure import about_to_be_promoted
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns
+from tests.planting import bug, edits, returns, skips
+from tests.simulation.core import Property
 
 __all__: list[str] = []
 
@@ -135,3 +145,81 @@ def new_leader_waits_before_leaving() -> None:
     assert core.is_leader
     assert core.transfer.target is None
     assert matching(do(transcript, "run 5"), "n2 answers: done")
+
+
+#: The next scenarios only pretend that the cluster was abandoned.
+PRETENDED = frozenset({Property.DISJOINT_CLUSTERS, Property.SAFE_INCARNATION_END})
+
+
+@rule(
+    "a replica that leaves an abandoned cluster keeps nothing of it, in its view or in its store",
+    bug("it keeps the members", edits(Core.reset, "self._read_configuration()", "pass")),
+    bug("it keeps their positions", edits(Core.reset, "self.acked_positions = {}", "pass")),
+    bug("it stays fenced", edits(Core.reset, "self.fenced = 0", "pass")),
+    bug(
+        "it stays suspect",
+        edits(Core.reset, "= 0, AppliedState()", "= self.suspect, AppliedState()"),
+    ),
+    bug("it tells peers of old departures", skips(DepartureState.on_reset)),
+)
+def reset_keeps_nothing_of_old_cluster() -> None:
+    transcript = group(1, 2, 3, ignored=PRETENDED)
+    do(transcript, "crash 2", "corrupt 2 2", "start 2", "bond all", "drop all", "close 3")
+    assert view_of(transcript, 2).suspect_index
+    assert core_of(transcript, 2).status().departed
+    cluster_id, store = view_of(transcript, 2).cluster_id, transcript._one("2").store
+    feed(transcript, 2, RecordFence(cluster_id, 2))
+    assert store.hard_state.fenced == 2
+    assert store.hard_state.acked_positions
+    inject(transcript, 1, 2, AbandonedNotice(cluster_id, b""))
+    view = view_of(transcript, 2)
+    assert (view.term, view.leader, view.commit_index, view.last_index) == (0, None, 0, 0)
+    assert (view.configuration.members, view.suspect_index) == ((), 0)
+    assert not core_of(transcript, 2).status().departed
+    assert (store.hard_state.fenced, store.hard_state.acked_positions) == (0, ())
+
+
+@rule(
+    "a read that is confirmed in the step of a reset is refused, because the next cluster would serve it",
+    bug("it is served", edits(Core.reset, "isinstance(result, ReadReady)", "False")),
+)
+def reset_refuses_read_of_same_step() -> None:
+    transcript = group(1, 2, 3, ignored=PRETENDED)
+    do(transcript, "read 2", "deliver 2>1")
+    first = core_of(transcript, 1)
+    bodies = (*in_flight(transcript, 1, 2, ReadIndexReply), AbandonedNotice(first.cluster_id, b""))
+    inputs = [Received(Envelope(first.cluster_id, first.me, Target(b"", 0), it)) for it in bodies]
+    answers = [line for line in feed(transcript, 2, *inputs) if "answers" in line]
+    assert ["the cluster has ended" in each for each in answers] == [True]
+
+
+@rule(
+    "a candidate does not claim a term that it led in another cluster, or a suspect voter would trust it",
+    bug("it does", skips(LeaderState.on_reset)),
+)
+def term_led_in_old_cluster_is_forgotten() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2 expect=1", "run 2")
+    assert view_of(transcript, 1).is_leader
+    assert view_of(transcript, 2).is_leader
+    do(transcript, "bond all", "run 6")
+    winner, loser = (1, 2) if view_of(transcript, 1).is_leader else (2, 1)
+    do(transcript, f"campaign {loser}")
+    (request,) = in_flight(transcript, loser, winner, RequestVote)
+    assert request.last_led_term == 0
+
+
+@rule(
+    "a replica waits for a random time after a reset, so that replicas do not all propose at once",
+    bug("it does not wait", edits(BootstrapState.on_reset, "self.not_before = not_before", "pass")),
+)
+def proposal_after_reset_is_delayed_at_random() -> None:
+    transcript, waits = group(1, ignored=PRETENDED), set[float]()
+    for _ in range(5):
+        began = transcript.now
+        incarnation.end_incarnation(core_of(transcript, 1), b"")
+        feed(transcript, 1)
+        while not view_of(transcript, 1).bootstrapped and transcript.now < began + 5:
+            do(transcript, "run 0.05")
+        waits.add(round(transcript.now - began, 2))
+    assert len(waits) > 1

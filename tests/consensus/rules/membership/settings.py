@@ -6,9 +6,14 @@ from dataclasses import replace
 
 from mosaik.consensus import ChangeSettings, Consensus, View
 from mosaik.consensus.membership import reconfigure
+from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.raft import leader
+from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.log_time import STEP_AFTER
 from mosaik.primitives.membership import GroupSettings, Timeouts
+from tests.consensus.rules.helpers import core_of, do, group, in_flight, view_of
 from tests.consensus.rules.rule import rule
+from tests.consensus.state.clocks import YEAR, Clocks, about
 from tests.planting import bug, edits, returns, skips
 from tests.simulation.core import NodePlan, Scenario, Simulation
 from tests.simulation.core.node import SimNode
@@ -142,3 +147,34 @@ def timeouts_survive_restart_and_join() -> None:
     simulation.crash(nodes[1])
     nodes[1].start(simulation.now, simulation.rng)
     assert _view(nodes[1]).timeouts == SLOW
+
+
+@rule(
+    "Changed timeouts set the pace of heartbeats and elections.",
+    bug(
+        "the declared timeouts stay in force",
+        edits(Core.set_timeouts, "self._declared.with_timeouts(timeouts)", "self._declared"),
+    ),
+)
+def changed_timeouts_take_effect() -> None:
+    transcript = group(1, 2, 3)
+    _change(transcript, transcript._one("1"), SLOW)
+    do(transcript, "run 1", f"tick {2 * SLOW.heartbeat_interval}")
+    assert len(in_flight(transcript, 1, 2, AppendEntries)) == 2
+    assert view_of(transcript, 2).leader == core_of(transcript, 1).me
+
+
+@rule(
+    "Log time follows the clocks of a majority, however slow the heartbeats that report them are.",
+    bug(
+        "the reports expire by the declared timeouts",
+        edits(Core.set_timeouts, "2 * self.parameters", "2 * self._declared"),
+    ),
+)
+def slow_heartbeats_still_compare_clocks() -> None:
+    clocks = Clocks()
+    _change(clocks, clocks._one("1"), SLOW)
+    clocks.do("run 5")
+    clocks.errors = {"n1": YEAR, "n2": YEAR}
+    clocks.do(f"run {STEP_AFTER + 15}")
+    assert clocks.error() == about(YEAR)

@@ -11,6 +11,7 @@ from tests.consensus.rules.raft import (
     log_summary,
     read_index,
     replication,
+    submit,
     transfer,
     witness,
 )
@@ -26,6 +27,7 @@ __all__ = [
     "log_summary",
     "read_index",
     "replication",
+    "submit",
     "transfer",
     "witness",
 ]

@@ -4,16 +4,26 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from mosaik.consensus import Compact, Persist, SnapshotReceived
-from mosaik.consensus.messages import AppendEntries, CommandStatus
-from mosaik.consensus.raft import leader, snapshot
+from mosaik.consensus import Compact, Fetched, Persist, SnapshotReceived
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply, CommandStatus
+from mosaik.consensus.raft import follower, leader, snapshot
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, WriteBatch
+from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import runs_of
-from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, view_of
+from tests.consensus.rules.helpers import (
+    consensus_of,
+    core_of,
+    do,
+    feed,
+    group,
+    inject,
+    matching,
+    view_of,
+)
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, returns, skips
@@ -274,3 +284,50 @@ def installation_replaces_refused_write() -> None:
     assert core.log.stable < 4
     core.on_persisted(write.sequence)
     assert (core.log.stable, core.log.stable_snapshot) == (5, offered)
+
+
+@rule(
+    "a follower answers a late message from before its pruned entries with its commit index",
+    bug(
+        "it takes the start of the log for a match",
+        edits(follower._has_matching_entry, "prev_log.index < core.log.last_pruned.index", "False"),
+    ),
+)
+def message_from_before_prune_is_redirected() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a b", "run 1", "snapshot 2 prune=3", "deliver")
+    answers = inject(transcript, 1, 2, AppendEntries(1, LogId(), b"", 4, round=99))
+    assert answers == [AppendEntriesReply(1, False, 0, 99, Cursor(1, 4))]
+
+
+@rule(
+    "a prune that waits for the store is not lost when the store answers another read first",
+    bug("it is", edits(snapshot.on_fetched, " or fetched.first != index", "")),
+)
+def prune_waits_for_its_own_fetch() -> None:
+    transcript = group(1, 2, 3, more="tail=2")
+    for _ in range(4):
+        do(transcript, "submit 1 a", "deliver")
+    do(transcript, "snapshot 1 prune=3", "deliver")
+    assert view_of(transcript, 1).pruned_index == 0
+    feed(transcript, 1, Fetched(1, []))
+    do(transcript, "run 0.1")
+    assert view_of(transcript, 1).pruned_index == 3
+
+
+@rule(
+    "a prune whose read from the store has failed can be requested again",
+    bug(
+        "the replica waits for that read for ever",
+        edits(snapshot.on_fetched, "core.compaction.fetch_index = 0", "pass"),
+    ),
+)
+def prune_is_repeated_after_failed_fetch() -> None:
+    transcript = group(1, 2, 3, more="tail=2")
+    for _ in range(4):
+        do(transcript, "submit 1 a", "deliver")
+    request = Compact(transcript.snapshot_of(1, 6), 3)
+    effects = consensus_of(transcript, 1).step(
+        [request, Fetched(3, []), request], transcript.now, 0
+    )
+    assert [each.first for each in effects.fetch] == [3, 3]

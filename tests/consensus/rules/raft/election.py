@@ -4,21 +4,36 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from mosaik.consensus import step
+from mosaik.consensus import EventKind, step
 from mosaik.consensus.faults import corrupt_tail
-from mosaik.consensus.membership import (
-    leave,
-    reconfigure,
+from mosaik.consensus.membership import leave, reconfigure
+from mosaik.consensus.messages import (
+    ClusterInfo,
+    RequestVote,
+    RequestVoteReply,
+    Status,
+    TimeoutNow,
+    Vote,
 )
-from mosaik.consensus.messages import RequestVote, RequestVoteReply, TimeoutNow, Vote
-from mosaik.consensus.raft import election
+from mosaik.consensus.raft import election, follower, leader
+from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Member, Role
 from mosaik.primitives.position import Cursor
-from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching
+from tests.consensus.rules.helpers import (
+    core_of,
+    do,
+    feed,
+    group,
+    in_flight,
+    inject,
+    matching,
+    reports,
+    view_of,
+)
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, wraps
+from tests.planting import bug, edits, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 
@@ -435,3 +450,83 @@ def timeout_now_of_earlier_term_is_ignored() -> None:
     for earlier in (1, term - 1):
         inject(transcript, 1, 2, TimeoutNow(earlier))
         assert (core.role, core.term) == (RaftRole.FOLLOWER, term)
+
+
+@rule(
+    "a pre-vote does not count as a vote, nor a vote in the next election",
+    bug("they are kept", edits(election._campaign, "core.candidate.votes = {}", "pass")),
+)
+def each_campaign_counts_its_own_votes() -> None:
+    transcript = group(1, 2, 3, 4, 5)
+    do(transcript, "crash 1", "drop all", "campaign 2", "deliver 2>3 3>2 2>4 4>2")
+    assert view_of(transcript, 2).role == "candidate"
+    do(transcript, "deliver persist=2 2>3 persist=3 3>2", "drop all")
+    do(transcript, "campaign 2", "deliver 2>4 4>2")
+    assert view_of(transcript, 2).role == "pre-candidate"
+
+
+@rule(
+    "a prolonged election is reported once, with the absent voters and a remedy, and so is its end",
+    bug("it is not reported", skips(election._report_prolonged_election)),
+    bug(
+        "the remedy is missing",
+        edits(election._report_prolonged_election, "not core.merge.divergent", "False"),
+    ),
+    bug("its end is not reported", skips(Core.report_quorum_restored)),
+)
+def prolonged_election_is_reported() -> None:
+    transcript = group(1, 2, 3)
+    absent = [str(core_of(transcript, number).me) for number in (1, 3)]
+    do(transcript, "crash 1", "crash 3", "run 12")
+    (detail,) = reports(transcript, 2, EventKind.QUORUM_LOST)
+    assert all(voter in detail for voter in absent)
+    assert "mosaik recover" in detail
+    do(transcript, "start 1", "bond all", "run 5")
+    assert len(reports(transcript, 2, EventKind.QUORUM_RESTORED)) == 1
+
+
+@rule(
+    "a removed replica that campaigns is told who leads, because it gets no other message",
+    bug(
+        "it is only denied",
+        edits(election.reject_in_lease, "core.configuration.find(sender) is None", "False"),
+    ),
+)
+def removed_candidate_learns_of_leader() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 3/1,2", "remove 1 3", "run 0.5", "heal", "campaign 3", "deliver 3>2")
+    told = [each.leader for each in in_flight(transcript, 2, 3, Status)]
+    assert told == [core_of(transcript, 1).me]
+
+
+@rule(
+    "a follower is offline as soon as its leader's process has died",
+    bug(
+        "it waits for its election timer",
+        edits(follower.on_leader_lost, "core.follower.online = False", "pass"),
+    ),
+)
+def follower_of_dead_leader_is_offline() -> None:
+    transcript = group(1, 2, 3)
+    assert view_of(transcript, 3).online
+    do(transcript, "crash 1")
+    assert not view_of(transcript, 3).online
+
+
+@rule(
+    "a leader that steps down does not speak for its cluster in the same step",
+    bug(
+        "it finishes its heartbeat",
+        edits(leader.heartbeat, "(core)\n        return False", "(core)"),
+    ),
+)
+def deposed_leader_does_not_describe_its_cluster() -> None:
+    transcript = group(1, 2)
+    do(transcript, "submit 1 a", "run 1", "node 3 expect=1", "run 2", "submit 3 b", "run 1")
+    do(transcript, "bond 1 3", "run 1", "crash 2")
+    described = list[bool]()
+    while view_of(transcript, 1).is_leader and len(described) < 100:
+        do(transcript, "deliver", "tick 0.05")
+        described.append(bool(in_flight(transcript, 1, 3, ClusterInfo)))
+    assert any(described)
+    assert not described[-1]

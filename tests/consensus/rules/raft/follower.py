@@ -165,3 +165,17 @@ def follower_truncates_only_on_conflict() -> None:
     prev_log = LogId(before.term, before.index, before.checksum)
     inject(transcript, 2, 3, AppendEntries(2, prev_log, bytes(repeated.sealed), 2, round=99))
     assert third.log.last == end
+
+
+@rule(
+    "a conflict that begins inside a message keeps the entries before it",
+    bug("the message counts as repeated", returns(follower._has_entry, True)),
+)
+def conflict_may_begin_inside_a_message() -> None:
+    transcript = with_conflicting_tail()
+    log = core_of(transcript, 2).log
+    first, *others = log.entries(1, 3) or ()
+    prev_log = LogId(first.term, first.index, first.checksum)
+    records = b"".join(bytes(entry.sealed) for entry in others)
+    inject(transcript, 2, 3, AppendEntries(2, prev_log, records, 3, round=99))
+    assert core_of(transcript, 3).log.last == log.last

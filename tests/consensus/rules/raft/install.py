@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec import structs
 
-from mosaik.consensus import SnapshotReceived
-from mosaik.consensus.messages import AppendEntriesReply, CommandStatus, InstallSnapshot
+from mosaik.consensus import EventKind, SnapshotReceived
+from mosaik.consensus.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    CommandStatus,
+    InstallSnapshot,
+    Status,
+)
 from mosaik.consensus.raft import follower, leader, snapshot
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
-from mosaik.consensus.state.roles import RaftRole
+from mosaik.consensus.state.peers import Progress
+from mosaik.consensus.state.roles import FollowerState, RaftRole
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.run import runs_of
 from tests.consensus.rules.helpers import (
@@ -18,8 +27,10 @@ from tests.consensus.rules.helpers import (
     do,
     feed,
     group,
+    in_flight,
     inject,
     matching,
+    reports,
     view_of,
     voters,
 )
@@ -358,3 +369,105 @@ def invalid_snapshot_is_refused() -> None:
         assert bool(matching(transcript.lines, "  n3 reports: bug")) == bool(offer.term)
     for each in invalid:
         assert not matching(feed(transcript, 3, SnapshotReceived(each)), "n3 writes")
+
+
+@rule(
+    "a downloaded snapshot that would make the log unusable is reported, and not installed",
+    bug("it is not examined", edits(snapshot.on_received, "_find_defect(snapshot)", "''")),
+)
+def invalid_download_is_reported() -> None:
+    transcript = with_download(ignored=frozenset({Property.NO_BUG_REPORTED}))
+    good, view = transcript.downloads["n3"], view_of(transcript, 3)
+    ((index, configuration),) = good.metadata.configs
+    changes: list[dict[str, Any]] = [
+        {"bootstrapped": 0},
+        {"abandon": 3},
+        {"first_command": 6},
+        {"configs": ()},
+        {"configs": ((6, configuration),)},
+        {"configs": ((index + 1, configuration), (index, configuration))},
+        {"configs": ((index, Configuration()),)},
+    ]
+    for invalid in (
+        structs.replace(good, name="x" * 2000),
+        structs.replace(good, last_included=good.last_included._replace(checksum=-1)),
+        *(structs.replace(good, metadata=structs.replace(good.metadata, **it)) for it in changes),
+    ):
+        assert feed(transcript, 3, SnapshotReceived(invalid)) == ["n3 reports: bug"], invalid
+        assert view_of(transcript, 3) == view
+
+
+@rule(
+    "a new configuration is reported, whether an entry or a snapshot brings it",
+    bug("an entry's is not", edits(Core._summarize, "self._on_configuration()", "pass")),
+    bug("a snapshot's is not", edits(Core.install, "self._on_configuration()", "pass")),
+)
+def new_configuration_is_reported() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "crash 3", "node 4 observer", "bond all", "run 1", "submit 1 a", "run 1")
+    do(transcript, "snapshot 1", "deliver", "start 3", "bond all", "run 1", "download 3")
+    view = view_of(transcript, 1)
+    for number in (1, 2, 3):
+        assert reports(transcript, number, EventKind.CONFIGURATION)[-1:] == [
+            str(view.configuration)
+        ]
+
+
+@rule(
+    "the leader continues after the snapshot that a member has installed, though it still has older entries",
+    bug(
+        "it sends the older entries",
+        edits(Progress.acknowledge, "match_index >= self.next_index", "False"),
+    ),
+)
+def replication_continues_after_installed_snapshot() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "crash 3", "submit 1 a b c", "run 1", "snapshot 1 prune=3", "deliver")
+    do(transcript, "start 3", "bond all", "run 1", "submit 1 d", "deliver", "download 3")
+    do(transcript, "deliver persist=3 3>1")
+    assert [each.prev_log.index for each in in_flight(transcript, 1, 3, AppendEntries)] == [5]
+
+
+@rule(
+    "entries that another peer's snapshot replaced before they were durable are not acknowledged",
+    bug("they are", skips(FollowerState.on_truncate)),
+)
+def replaced_entries_are_not_acknowledged() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "deliver", "submit 1 b", "deliver 1>3", "cut 3/1,2", "submit 1 c")
+    do(transcript, "deliver persist=1 persist=1 1>2 persist=2 persist=2 2>1", "heal")
+    feed(transcript, 3, SnapshotReceived(transcript.snapshot_of(1, 5)))
+    do(transcript, "deliver persist=3")
+    assert view_of(transcript, 3).pruned_index == 5
+    assert in_flight(transcript, 3, 1, AppendEntriesReply) == []
+
+
+@rule(
+    "a replica tells its peers where its log ends once it has installed a snapshot",
+    bug("they keep its old status", edits(Core.install, "self.announce()", "pass")),
+)
+def install_is_announced() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 3/1,2", "submit 1 a b c", "deliver", "snapshot 1", "deliver", "heal")
+    do(transcript, "run 0.6", "download 3", "deliver persist=3")
+    told = [(each.last.index, each.has_commands) for each in in_flight(transcript, 3, 2, Status)]
+    assert told == [(5, True)]
+
+
+@rule(
+    "a downloaded snapshot of committed entries never lowers the commit index or replaces them",
+    bug(
+        "it is treated like a newer one",
+        edits(snapshot.on_received, "last.index <= core.commit_index", "False"),
+    ),
+)
+def download_behind_commit_index_changes_no_entry() -> None:
+    transcript = group(1, 2, 3, ignored=frozenset({Property.NO_BUG_REPORTED}))
+    do(transcript, "submit 1 a b", "run 1")
+    good = transcript.snapshot_of(1, 3)
+    feed(transcript, 3, SnapshotReceived(good))
+    view = view_of(transcript, 3)
+    assert (view.snapshot, view.commit_index) == (good, 4)
+    other = structs.replace(good, last_included=good.last_included._replace(checksum=1))
+    assert feed(transcript, 3, SnapshotReceived(other)) == ["n3 reports: bug"]
+    assert view_of(transcript, 3) == view

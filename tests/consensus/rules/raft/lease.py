@@ -5,7 +5,7 @@ from __future__ import annotations
 from mosaik.consensus import ChangeSettings
 from mosaik.consensus.raft import leader, lease, read_index
 from mosaik.primitives.membership import GroupSettings
-from tests.consensus.rules.helpers import core_of, do, feed, group, replicate
+from tests.consensus.rules.helpers import consensus_of, core_of, do, feed, group, replicate
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits
@@ -47,6 +47,7 @@ def assert_commit_resumes_after_lease(transcript: Transcript, number: int, index
     assert core.commit_index == index
     do(transcript, "run 0.02")
     assert core.commit_index > index
+    assert transcript._one(str(number)).deadline > transcript.now + 0.001, "the timer has ended"
 
 
 @rule(
@@ -227,3 +228,28 @@ def limited_commit_needs_old_majority() -> None:
     assert core.config_index == command + 1
     do(transcript, "deliver persist=1 1>2 persist=2 persist=2 2>1")
     assert core.commit_index == command - 1
+
+
+def write_beside_holder(transcript: Transcript, delay: float) -> str:
+    """Let n3 read, and store a command this many seconds after the quorum. Return how its lease stands."""
+    do(transcript, "read 3", "deliver")
+    state = consensus_of(transcript, 1).read_leases(transcript.now + LEASE)
+    do(transcript, "submit 1 a")
+    replicate(transcript, 1, 2 if delay else 3)
+    do(transcript, f"tick {delay}", "deliver")
+    return state.get(core_of(transcript, 3).me.peer, "granted")
+
+
+@rule(
+    "a holder that keeps delaying commits gets no further lease, but one that seldom does keeps it",
+    bug("no delay counts", edits(lease.limit_commit, "core.lease_now > pace.late_at", "False")),
+    bug("a short wait makes up for nothing", edits(lease.limit_commit, "else -1", "else 0")),
+    bug("being first makes up for nothing", edits(lease.limit_commit, "pace.delays -= 1", "pass")),
+)
+def slow_holder_is_denied_leases() -> None:
+    transcript = leased_group(1, 2, 3)
+    delays = [0.05, 0.01] * 6 + [0.05, 0] * 6
+    assert {write_beside_holder(transcript, delay) for delay in delays} == {"granted"}
+    assert [write_beside_holder(transcript, 0.05) for _ in range(6)][-2:] == ["granted", "withheld"]
+    do(transcript, f"run {LEASE}", "read 3", "deliver")
+    assert not leased_index(transcript, 3)

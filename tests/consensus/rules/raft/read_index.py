@@ -370,3 +370,20 @@ def distant_voters_are_all_asked_at_once() -> None:
     assert recipients(transcript) == {2, 3}
     do(transcript, "deliver", "read 1")
     assert len(recipients(transcript)) == 1
+
+
+@rule(
+    "a replica that does not lead refuses a forwarded read, and names the leader",
+    bug(
+        "it keeps silent",
+        edits(
+            read_index.on_read_index,
+            "core.send(sender, ReadIndexReply(message.nonce, 0, core.leader_id))",
+            "pass",
+        ),
+    ),
+)
+def follower_refuses_forwarded_read() -> None:
+    transcript = group(1, 2, 3)
+    answers = inject(transcript, 3, 2, ReadIndex(7, term=1))
+    assert answers == [ReadIndexReply(7, 0, core_of(transcript, 1).me)]

@@ -5,10 +5,19 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from mosaik.consensus import InTransit, step
-from mosaik.consensus.messages import AppendEntries
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
-from tests.consensus.rules.helpers import core_of, do, feed, group, matching
+from tests.consensus.rules.helpers import (
+    core_of,
+    do,
+    feed,
+    group,
+    in_flight,
+    matching,
+    replicate,
+    view_of,
+)
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, replaces, returns, skips, wraps
@@ -257,3 +266,65 @@ def large_commit_extends_wait_for_next_entries() -> None:
     large = ("submit 1 b c d e f g h i", "deliver")
     assert lag_after(*large, "tick 0.02", "deliver") == 8
     assert lag_after(*large, "tick 0.03", "deliver") == 0
+
+
+@rule(
+    "entries that were lost with a connection are sent again as soon as it is back",
+    bug("the leader takes them for delivered", skips(leader.on_bonded)),
+)
+def reconnected_member_is_probed_at_once() -> None:
+    transcript = group(1, 2)
+    do(transcript, "submit 1 a", "deliver persist=1", "drop all", "unbond 1 2", "bond 1 2")
+    do(transcript, "deliver")
+    assert view_of(transcript, 2).commit_index == view_of(transcript, 1).last_index == 3
+
+
+@rule(
+    "the leader stops counting a member's copy of the entries that the member says it lacks",
+    bug(
+        "the copy still counts",
+        edits(
+            leader._on_rejection, "min(progress.match_index, hint.index)", "progress.match_index"
+        ),
+    ),
+)
+def rejection_lowers_match_index() -> None:
+    transcript = group(1, 2, 3, 4, 5)
+    do(transcript, "submit 1 a")
+    replicate(transcript, 1, 2)
+    do(transcript, "crash 2", "corrupt 2 3", "start 2", "bond 1 2", "deliver 1>2 2>1", "tick 0.25")
+    do(transcript, "deliver 1>2 2>1", "drop 1>2")
+    replicate(transcript, 1, 3)
+    assert view_of(transcript, 1).commit_index == 2
+
+
+@rule(
+    "after a rejection, the leader skips all its entries of terms that the member has not reached (§3.5)",
+    bug(
+        "it tries the end of the member's log first",
+        edits(leader._next_index_after_rejection, "term > hint.term", "False"),
+    ),
+)
+def one_rejection_finds_the_common_prefix() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a b c", "deliver persist=1", "crash 1", "campaign 2", "run 1")
+    do(transcript, "submit 2 d e f g", "run 1", "transfer 2 3", "run 1")
+    do(transcript, "start 1", "bond 1 3", "deliver 3>1 persist=1")
+    assert not in_flight(transcript, 1, 3, AppendEntriesReply)[-1].success
+    do(transcript, "deliver 1>3")
+    assert [each.prev_log.index for each in entries_in_flight(transcript, 1)] == [2]
+
+
+@rule(
+    "the heartbeats for reads do not repeat the members' positions",
+    bug(
+        "each one has them",
+        edits(leader._positions_for, "progress.positions_sent_at = core.now", "pass"),
+    ),
+)
+def positions_are_sent_once_per_heartbeat() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "run 1", "tick 0.25", "read 1", "read 1", "read 1")
+    first, *others = in_flight(transcript, 1, 2, AppendEntries)
+    assert first.acked_positions
+    assert [bool(each.acked_positions) for each in others[-2:]] == [False, False]

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import PeerLag, step
+from msgspec import structs
+
+from mosaik.consensus import EventKind, PeerLag, step
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.raft import election, transfer
-from tests.consensus.rules.helpers import core_of, do, feed, group, matching, voters
+from mosaik.consensus.state.roles import FollowerState
+from tests.consensus.rules.helpers import (
+    consensus_of,
+    core_of,
+    do,
+    feed,
+    group,
+    matching,
+    reports,
+    view_of,
+    voters,
+)
 from tests.consensus.rules.membership.zones import zoned
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
@@ -257,3 +270,79 @@ def restarted_voter_has_unknown_progress() -> None:
     tell_lag(transcript, {2: False, 3: False})
     do(transcript, "crash 2", "start 2", "bond all", "run 1")
     assert is_chosen(transcript, 3)
+
+
+@rule(
+    "a request for a target that cannot be reached is refused, and leaves a running transfer alone",
+    bug(
+        "it replaces that transfer",
+        edits(transfer.on_transfer, 'reached"))\n        return', 'reached"))'),
+    ),
+)
+def refused_transfer_leaves_running_one() -> None:
+    transcript = group(1, 2, 3)
+    lines = do(transcript, "crash 3", "transfer 1 2", "transfer 1 3")
+    assert ["can be reached" in each for each in matching(lines, "n1 answers")] == [True]
+    assert matching(do(transcript, "deliver"), "n1 answers: done")
+
+
+@rule(
+    "a failed transfer does not count against its target in the leader's next term",
+    bug("it does", skips(transfer.on_elected)),
+)
+def failed_transfer_is_forgotten_with_its_term() -> None:
+    transcript = with_target_that_never_campaigns(1, 2, 3)
+    do(transcript, "transfer 1 2", "run 2")
+    core_of(transcript, 2).leave.has_left = False
+    do(transcript, "transfer 1 3", "run 1", "transfer 3 1", "run 1")
+    request = transcript.workload.transfer(transcript._one("1"))
+    feed(transcript, 1, structs.replace(request, handicaps={core_of(transcript, 3).me.peer: 1}))
+    do(transcript, "deliver")
+    assert view_of(transcript, 2).is_leader
+
+
+@rule(
+    "a new leader knows that it was handed the leadership, and is pinned on request until a voter comes "
+    "or goes",
+    bug("it takes the transfer for an ordinary election", skips(transfer.on_received)),
+    bug("the request is not passed on", edits(transfer.start, "core.transfer.pin = pin", "pass")),
+    bug("it stays pinned", edits(transfer.on_bond_changed, "core.transfer.pinned = None", "pass")),
+)
+def chosen_leader_is_pinned() -> None:
+    transcript = group(1, 2, 3)
+    assert not consensus_of(transcript, 1).leads_by_transfer
+    do(transcript, "transfer 1 2", "run 1")
+    assert consensus_of(transcript, 2).leads_by_transfer
+    assert not consensus_of(transcript, 2).is_pinned
+    request = transcript.workload.transfer(transcript._one("2"), core_of(transcript, 3).me.peer)
+    feed(transcript, 2, structs.replace(request, pin=True))
+    do(transcript, "run 1")
+    assert consensus_of(transcript, 3).is_pinned
+    do(transcript, "unbond 1 3")
+    assert not consensus_of(transcript, 3).is_pinned
+
+
+@rule(
+    "every request for a transfer gets a result: at a follower, and if a newer request replaces it",
+    bug(
+        "the replaced request gets none",
+        edits(transfer.on_transfer, "core.transfer.token is not None", "False"),
+    ),
+)
+def every_transfer_request_is_answered() -> None:
+    transcript = group(1, 2, 3)
+    assert matching(do(transcript, "transfer 2 3"), "n2 answers: refused")
+    assert matching(
+        do(transcript, "transfer 1 2", "drop all", "transfer 1 3"), "n1 answers: refused"
+    )
+    assert matching(do(transcript, "deliver"), "n1 answers: done")
+
+
+@rule(
+    "a leader that hands over does not count its time in office as time without a leader",
+    bug("it reports a lost quorum", skips(FollowerState.on_step_down)),
+)
+def former_leader_reports_no_lost_quorum() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "run 9", "transfer 1 2", "deliver")
+    assert reports(transcript, 1, EventKind.QUORUM_LOST) == []
