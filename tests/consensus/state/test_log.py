@@ -161,3 +161,16 @@ def test_entries_truncated_during_their_write_do_not_become_stable() -> None:
     model.take(10_000)  # This write has only the truncation.
     model.settle()
     assert model.log.stable == 1
+
+
+def test_reset_replaces_the_pending_truncation_and_the_write_in_flight() -> None:
+    model = Model()
+    model.append([0, 0, 0])
+    model.take(10_000)
+    model.truncate(1)
+    log = model.log
+    log.reset()
+    log.mark_stable()
+    assert log.stable == 0
+    batch = log.take_pending(10_000)
+    assert (batch.reset_to, batch.truncate_from) == (LogId(), None)

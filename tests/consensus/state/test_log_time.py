@@ -239,3 +239,8 @@ def test_wall_clock_is_reported_each_time_that_it_drifts_beyond_the_tolerance() 
         if clock.check(0):
             reported.append(error)
     assert reported == [1.1, 1.1]
+
+
+def test_peek_gives_the_timestamp_of_the_next_step_and_changes_nothing() -> None:
+    clock = follower()
+    assert (clock.peek(5, at(900), 0), clock.read(0)) == (at(5), at(0))

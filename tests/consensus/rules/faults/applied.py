@@ -10,7 +10,7 @@ from mosaik.consensus import Consensus
 from mosaik.consensus.faults import applied
 from mosaik.errors import ClusterLost
 from mosaik.primitives.hard_state import LogId
-from tests.consensus.rules.helpers import core_of, do, group, inject, matching, raises
+from tests.consensus.rules.helpers import consensus_of, core_of, do, group, inject, matching, raises
 from tests.consensus.rules.rule import rule
 from tests.planting import bug, edits, skips
 
@@ -82,3 +82,13 @@ def store_without_applied_entry_is_refused() -> None:
     assert is_refused(last._replace(index=last.index + 1))
     assert is_refused(last._replace(term=last.term + 1))
     assert is_refused(last._replace(checksum=last.checksum ^ 1))
+
+
+@rule(
+    "a replica that has reopened its store may become idle once its applied entry is committed again",
+    bug("it never does", edits(applied.require_unchanged, "core.applied.entry = None", "pass")),
+)
+def reopened_replica_becomes_idle() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "deliver", "reopen 3", "run 1")
+    assert consensus_of(transcript, 3).idle_until() is not None

@@ -215,3 +215,19 @@ def forgotten_vote_is_detected() -> None:
     assert view_of(transcript, 2).is_leader
     do(transcript, "drop all", "roll back 3", "start 3", "bond 2 3", "deliver 3>2")
     assert in_flight(transcript, 2, 3, RolledBack) == [RolledBack(Cursor(2, 0), 0)]
+
+
+@rule(
+    "a voter remembers the candidate's term, so that it detects a candidate whose store has forgotten it",
+    bug(
+        "it does not",
+        edits(
+            election.on_request_vote, "core.record_position(sender, Cursor(core.term, 0))", "pass"
+        ),
+    ),
+)
+def forgotten_campaign_is_detected() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "save 2", "transfer 1 2", "deliver 1>2 persist=2 2>3 persist=3", "crash 2")
+    do(transcript, "drop all", "roll back 2", "start 2", "bond 2 3", "deliver 2>3")
+    assert in_flight(transcript, 3, 2, RolledBack) == [RolledBack(Cursor(2, 0), 0)]

@@ -4,8 +4,16 @@ from __future__ import annotations
 
 from mosaik.consensus import Received, RecordFence, step
 from mosaik.consensus.membership import incarnation, leave
-from mosaik.consensus.messages import AbandonedNotice, Envelope, ReadIndexReply, RequestVote, Target
+from mosaik.consensus.messages import (
+    AbandonedNotice,
+    Envelope,
+    InstallSnapshot,
+    ReadIndexReply,
+    RequestVote,
+    Target,
+)
 from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.faults import StateLossState
 from mosaik.consensus.state.membership import BootstrapState, DepartureState, ReconfigureState
 from mosaik.consensus.state.peers import PeerState
 from mosaik.consensus.state.roles import LeaderState
@@ -176,6 +184,7 @@ def reset_keeps_nothing_of_old_cluster() -> None:
     assert (view.term, view.leader, view.commit_index, view.last_index) == (0, None, 0, 0)
     assert (view.configuration.members, view.suspect_index) == ((), 0)
     assert not core_of(transcript, 2).status().departed
+    assert store.hard_state.voted_for is None
     assert (store.hard_state.fenced, store.hard_state.acked_positions) == (0, ())
 
 
@@ -223,3 +232,34 @@ def proposal_after_reset_is_delayed_at_random() -> None:
             do(transcript, "run 0.05")
         waits.add(round(transcript.now - began, 2))
     assert len(waits) > 1
+
+
+@rule(
+    "a replica that has given up its cluster for lost serves again after a reset",
+    bug("it stays lost", skips(StateLossState.on_reset)),
+)
+def reset_ends_loss_of_cluster() -> None:
+    transcript = group(1, 2, 3, more="volatile", ignored=PRETENDED)
+    do(transcript, "submit 1 a", "run 0.6", "crash 1", "crash 2", "start 1", "start 2", "bond all")
+    do(transcript, "run 3")
+    assert view_of(transcript, 3).lost
+    incarnation.end_incarnation(core_of(transcript, 3), b"")
+    feed(transcript, 3)
+    assert not view_of(transcript, 3).lost
+
+
+@rule(
+    "a reset cancels the download of the old cluster's snapshot that the same step has asked for",
+    bug("it is downloaded", edits(Core.reset, "self.effects.download = None", "pass")),
+)
+def reset_cancels_download() -> None:
+    transcript = group(1, 2, 3, ignored=PRETENDED)
+    do(transcript, "cut 3/1,2", "submit 1 a", "deliver")
+    first = core_of(transcript, 1)
+    bodies = (
+        InstallSnapshot(1, transcript.snapshot_of(1, 3)),
+        AbandonedNotice(first.cluster_id, b""),
+    )
+    inputs = [Received(Envelope(first.cluster_id, first.me, Target(b"", 0), it)) for it in bodies]
+    feed(transcript, 3, *inputs)
+    assert (view_of(transcript, 3).cluster_id, transcript.downloads) == (b"", {})

@@ -530,3 +530,16 @@ def deposed_leader_does_not_describe_its_cluster() -> None:
         described.append(bool(in_flight(transcript, 1, 3, ClusterInfo)))
     assert any(described)
     assert not described[-1]
+
+
+@rule(
+    "a vote is stored before it is sent, even if the voter had entered the term earlier (§3.8)",
+    bug("only a new term is stored", edits(Core.vote_for, "self.mark_dirty()", "pass")),
+)
+def vote_in_current_term_survives_restart() -> None:
+    transcript = group(1, 2, 3)
+    last = core_of(transcript, 3).log.last_cursor
+    assert vote(transcript, 1, 3, RequestVote(2, Cursor(), forced=True)) is Vote.DENIED
+    assert vote(transcript, 2, 3, RequestVote(2, last, forced=True)) is Vote.GRANTED
+    do(transcript, "crash 3", "start 3", "bond all")
+    assert vote(transcript, 1, 3, RequestVote(2, last, forced=True)) is Vote.DENIED

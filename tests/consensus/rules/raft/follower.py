@@ -4,14 +4,22 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
-from mosaik.consensus.raft import follower
+from mosaik.consensus import Received, Resumed
+from mosaik.consensus.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    Envelope,
+    InstallSnapshot,
+    RequestVote,
+    Target,
+)
+from mosaik.consensus.raft import follower, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.hard_state import LogId
-from tests.consensus.rules.helpers import core_of, do, group, inject
+from tests.consensus.rules.helpers import consensus_of, core_of, do, group, inject
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, wraps
+from tests.planting import bug, edits, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 
@@ -174,8 +182,55 @@ def follower_truncates_only_on_conflict() -> None:
 def conflict_may_begin_inside_a_message() -> None:
     transcript = with_conflicting_tail()
     log = core_of(transcript, 2).log
-    first, *others = log.entries(1, 3) or ()
+    entries = log.entries(1, 3)
+    assert entries is not None
+    first, *others = entries
     prev_log = LogId(first.term, first.index, first.checksum)
     records = b"".join(bytes(entry.sealed) for entry in others)
     inject(transcript, 2, 3, AppendEntries(2, prev_log, records, 3, round=99))
     assert core_of(transcript, 3).log.last == log.last
+
+
+@rule(
+    "a follower whose log does not match is offline and behind, and does not witness reads",
+    bug(
+        "it stays online after a rejection",
+        edits(follower.on_append_entries, "core.follower.online = False", "pass"),
+    ),
+    bug(
+        "it stays online when it needs a snapshot",
+        edits(follower.on_offer, "core.follower.online = False", "pass"),
+    ),
+    bug("it witnesses reads", edits(read_index.testimony, " or not core.follower.online", "")),
+    bug(
+        "it ignores the leader's commit index",
+        edits(follower._record_contact, "state.leader_commit = message.leader_commit", "pass"),
+    ),
+)
+def follower_that_lacks_entries_is_offline() -> None:
+    for is_offer in (True, False):
+        transcript = group(1, 2, 3)
+        do(transcript, "cut 3/1,2", "submit 1 a", "deliver", "heal")
+        third, taken = consensus_of(transcript, 3), transcript.snapshot_of(1, 3)
+        assert third.testimony() is not None
+        body = InstallSnapshot(1, taken) if is_offer else heartbeat(1, taken.last_included, 3)
+        inject(transcript, 1, 3, body)
+        assert (third.view.online, third.testimony()) == (False, None)
+        assert is_offer or third.is_behind_leader
+
+
+@rule(
+    "after an idle pause, a follower counts its timeouts from when the leader was last known to be alive",
+    bug("it counts from the last heartbeat", skips(follower.on_resumed)),
+)
+def resumed_follower_keeps_its_leader() -> None:
+    transcript = group(1, 2, 3)
+    first, third = core_of(transcript, 1), consensus_of(transcript, 3)
+    second, now = core_of(transcript, 2), transcript.now + 100
+    request = RequestVote(2, second.log.last_cursor)
+    inputs = (
+        Resumed(((first.me.peer, now - 0.1),)),
+        Received(Envelope(second.cluster_id, second.me, Target(b"", 0), request)),
+    )
+    third.step(inputs, now, 0)
+    assert (third.view.leader, third.view.term) == (first.me, 1)

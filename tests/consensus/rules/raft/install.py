@@ -471,3 +471,19 @@ def download_behind_commit_index_changes_no_entry() -> None:
     other = structs.replace(good, last_included=good.last_included._replace(checksum=1))
     assert feed(transcript, 3, SnapshotReceived(other)) == ["n3 reports: bug"]
     assert view_of(transcript, 3) == view
+
+
+@rule(
+    "a snapshot's members are stored with it, even if unreadable entries may follow it",
+    bug("the old ones stay stored", edits(Core.install, "self.mark_dirty()", "pass")),
+)
+def install_below_suspect_tail_stores_configuration() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "crash 3", "corrupt 3 3")
+    store = transcript._one("3").store
+    store.suspect = 1639
+    do(transcript, "node 4 observer", "bond all", "deliver", "run 0.5", "start 3")
+    taken = transcript.snapshot_of(1, view_of(transcript, 1).commit_index)
+    feed(transcript, 3, SnapshotReceived(taken))
+    do(transcript, "crash 3", "start 3")
+    assert len(view_of(transcript, 3).configuration.members) == 4

@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 from mosaik.consensus import ChangeSettings
+from mosaik.consensus.messages import ReadIndexReply
 from mosaik.consensus.raft import leader, lease, read_index
+from mosaik.consensus.state.leases import LeaseState
 from mosaik.primitives.membership import GroupSettings
-from tests.consensus.rules.helpers import consensus_of, core_of, do, feed, group, replicate
+from tests.consensus.rules.helpers import (
+    consensus_of,
+    core_of,
+    do,
+    feed,
+    group,
+    in_flight,
+    replicate,
+)
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits
+from tests.planting import bug, edits, skips
 
 __all__: list[str] = []
 
@@ -241,7 +251,8 @@ def write_beside_holder(transcript: Transcript, delay: float) -> str:
 
 
 @rule(
-    "a holder that keeps delaying commits gets no further lease, but one that seldom does keeps it",
+    "a holder that keeps delaying commits gets no lease for a while, but one that seldom does keeps it",
+    bug("it never gets another", edits(lease.lend, "_MAX_DELAYS // 2", "_MAX_DELAYS")),
     bug("no delay counts", edits(lease.limit_commit, "core.lease_now > pace.late_at", "False")),
     bug("a short wait makes up for nothing", edits(lease.limit_commit, "else -1", "else 0")),
     bug("being first makes up for nothing", edits(lease.limit_commit, "pace.delays -= 1", "pass")),
@@ -253,3 +264,26 @@ def slow_holder_is_denied_leases() -> None:
     assert [write_beside_holder(transcript, 0.05) for _ in range(6)][-2:] == ["granted", "withheld"]
     do(transcript, f"run {LEASE}", "read 3", "deliver")
     assert not leased_index(transcript, 3)
+    do(transcript, f"run {lease.WITHHOLD_SECONDS}")
+    acquire(transcript, 3)
+
+
+@rule(
+    "a member gets no lease while the leader does not know where its log ends",
+    bug("it does", edits(lease._is_caught_up, " or not progress.replicating", "")),
+)
+def probed_member_gets_no_lease() -> None:
+    transcript = leased_group(1, 2, 3)
+    do(transcript, "unbond 1 3", "bond 1 3", "drop all", "read 3", "deliver 3>1")
+    assert [each.lease for each in in_flight(transcript, 1, 3, ReadIndexReply)] == [0]
+
+
+@rule(
+    "a lease ends with its leader, so the holder asks the next one",
+    bug("it continues", skips(LeaseState.on_leader_change)),
+)
+def lease_ends_with_its_leader() -> None:
+    transcript = leased_group(1, 2, 3)
+    acquire(transcript, 3)
+    do(transcript, "transfer 1 2", "deliver")
+    assert consensus_of(transcript, 3).read_leases(transcript.now) == {}

@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from mosaik.consensus import step
-from mosaik.consensus.messages import AppendEntries, ReadIndex, ReadIndexReply
+from mosaik.consensus.messages import AppendEntries, AppendEntriesReply, ReadIndex, ReadIndexReply
 from mosaik.consensus.raft import election, follower, leader, read_index
-from tests.consensus.rules.helpers import core_of, do, feed, group, inject
+from tests.consensus.rules.helpers import core_of, do, feed, group, in_flight, inject
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, skips
@@ -387,3 +387,14 @@ def follower_refuses_forwarded_read() -> None:
     transcript = group(1, 2, 3)
     answers = inject(transcript, 3, 2, ReadIndex(7, term=1))
     assert answers == [ReadIndexReply(7, 0, core_of(transcript, 1).me)]
+
+
+@rule(
+    "a deposed leader refuses the reads that members had forwarded to it",
+    bug("it drops them", skips(read_index._refuse)),
+)
+def deposed_leader_refuses_forwarded_reads() -> None:
+    transcript = group(1, 2, 3, 4, 5)
+    do(transcript, "read 2", "deliver 2>1", "drop all")
+    inject(transcript, 3, 1, AppendEntriesReply(2, False, 0, 0))
+    assert [each.index for each in in_flight(transcript, 1, 2, ReadIndexReply)] == [0]
