@@ -244,3 +244,31 @@ def test_wall_clock_is_reported_each_time_that_it_drifts_beyond_the_tolerance() 
 def test_peek_gives_the_timestamp_of_the_next_step_and_changes_nothing() -> None:
     clock = follower()
     assert (clock.peek(5, at(900), 0), clock.read(0)) == (at(5), at(0))
+
+
+def test_suspension_before_log_time_has_started_is_not_taken_off_later() -> None:
+    clock = follower(has_heard=False)
+    clock.tick(0, at(6))
+    clock.check(6)
+    clock.tick(1, at(7))
+    clock.follow(at(7), first=True)
+    clock.tick(3, at(-900))
+    assert clock.read(0) == at(9)
+
+
+def test_stall_that_only_a_message_has_shown_counts_once() -> None:
+    clock = follower()
+    clock.tick(0, at(6))
+    clock.follow(at(6), first=False)
+    assert clock.check(0) is None  # The lease clock was read before the stall too.
+    clock.tick(7, at(7))
+    assert clock.read(0) == at(7)
+
+
+def test_second_jump_of_the_wall_clocks_must_last_as_long_as_the_first() -> None:
+    clock, stepped = follower(), list[bool]()
+    for now, ahead in ((0, 900), (STEP_AFTER, 900), (STEP_AFTER + 1, 9000)):
+        clock.tick(now, at(now + ahead))
+        clock.record_wall_clock(VOTERS[1], at(now + ahead))
+        stepped.append(clock.step_forward(VOTERS[0], VOTERS) is not None)
+    assert stepped == [False, True, False]

@@ -5,8 +5,17 @@ from tests.consensus.rules.faults import (
     corrupt_tail,
     restarts,
     rollback,
+    state_loss,
     sync_failure,
     two_volatile_voters,
 )
 
-__all__ = ["applied", "corrupt_tail", "restarts", "rollback", "sync_failure", "two_volatile_voters"]
+__all__ = [
+    "applied",
+    "corrupt_tail",
+    "restarts",
+    "rollback",
+    "state_loss",
+    "sync_failure",
+    "two_volatile_voters",
+]

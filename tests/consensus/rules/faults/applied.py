@@ -10,7 +10,16 @@ from mosaik.consensus import Consensus
 from mosaik.consensus.faults import applied
 from mosaik.errors import ClusterLost
 from mosaik.primitives.hard_state import LogId
-from tests.consensus.rules.helpers import consensus_of, core_of, do, group, inject, matching, raises
+from tests.consensus.rules.helpers import (
+    consensus_of,
+    core_of,
+    do,
+    group,
+    inject,
+    matching,
+    raises,
+    replicate,
+)
 from tests.consensus.rules.rule import rule
 from tests.planting import bug, edits, skips
 
@@ -92,3 +101,23 @@ def reopened_replica_becomes_idle() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "submit 1 a", "deliver", "reopen 3", "run 1")
     assert consensus_of(transcript, 3).idle_until() is not None
+
+
+@rule(
+    "a peer that lacked an applied entry counts as having it again once its status says so",
+    bug(
+        "the replica stops although that peer can repair it",
+        edits(applied.on_status, "state.lacking.discard(sender.peer)", "pass"),
+    ),
+)
+def peer_that_has_received_applied_entry_prevents_stop() -> None:
+    """n2 loses the entry before n3 has it. n1 loses it after it has sent it to n3."""
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a")
+    replicate(transcript, 1, 2)
+    do(transcript, "deliver 1>2", "reopen 2 lose=3", "drop 2>1", "deliver 2>3 3>2 2>3 3>2")
+    do(transcript, "deliver 1>3 persist=3")
+    inject(transcript, 3, 2, core_of(transcript, 3).status())
+    lines = do(transcript, "reopen 1 lose=3", "deliver 1>2 2>1 1>2", "run 4")
+    assert not [line for line in lines if "stops" in line], lines
+    assert core_of(transcript, 2).commit_index > 3

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from mosaik.consensus import EventKind
 from mosaik.consensus.faults import corrupt_tail, volatile
 from mosaik.consensus.messages import RequestVote
 from mosaik.consensus.raft import election, leader
@@ -17,6 +18,8 @@ from tests.consensus.rules.helpers import (
     matching,
     mixed_group,
     replicate,
+    reports,
+    view_of,
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
@@ -456,3 +459,57 @@ def corrupt_bootstrap_entry_still_means_member() -> None:
     do(transcript, "crash 1", "crash 2", "crash 3", "corrupt 2 2", "start 2", "node 4", "bond 2 4")
     do(transcript, "run 12")
     assert core_of(transcript, 4).is_uninitialized
+
+
+def require_recovery_from_lost_change(*, corrupt_from: int) -> None:
+    """Only n1 had a command at index 4 and a change at index 5. The next leader has a no-op instead."""
+    transcript = group(1, 2, 3)
+    do(transcript, "remove 1 3", "deliver 1>2 persist=2", "submit 1 a", "deliver persist=1")
+    do(transcript, "drop 1>2 1>3", "deliver 2>1 persist=1 persist=1", "crash 1", "drop all")
+    store = transcript._one("1").store
+    assert (store.last, store.hard_state.configs[-1]) == (5, 5)
+    do(transcript, "run 1", f"corrupt 1 {corrupt_from}", "start 1", "bond all", "run 1")
+    assert (store.last, store.suspect, store.hard_state.configs) == (4, 0, (1,))
+    do(transcript, "crash 1", "start 1")
+    assert not view_of(transcript, 1).suspect_index
+
+
+@rule(
+    "the write that truncates the entry before a suspect tail also removes the tail from the hard state",
+    bug(
+        "the hard state refers to a configuration that the store has deleted",
+        edits(Core.truncate, "self.suspect and self.log.submitted == at - 1", "False"),
+    ),
+)
+def conflict_before_tail_discards_it() -> None:
+    require_recovery_from_lost_change(corrupt_from=5)
+
+
+@rule(
+    "the write that deletes the rest of a repaired tail also removes that rest from the hard state",
+    bug(
+        "the hard state refers to a configuration that the store has deleted",
+        edits(Core.discard_suspect_tail, "self.mark_dirty()", "pass"),
+    ),
+)
+def rest_of_repaired_tail_leaves_hard_state() -> None:
+    require_recovery_from_lost_change(corrupt_from=4)
+
+
+@rule(
+    "a sole member that has discarded its tail does not tell the operator to recover it",
+    bug(
+        "it does",
+        edits(
+            corrupt_tail.on_start,
+            "discard_suspect_tail()\n            return",
+            "discard_suspect_tail()",
+        ),
+    ),
+)
+def discarded_tail_is_reported_once() -> None:
+    transcript = group(1)
+    do(transcript, "submit 1 a", "crash 1 written", "corrupt 1 3", "start 1")
+    assert reports(transcript, 1, EventKind.SUSPECT_TAIL) == [
+        "entries 3 to 3 are corrupt and were discarded: this replica is the only member"
+    ]

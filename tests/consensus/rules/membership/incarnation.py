@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from mosaik.consensus import Received, RecordFence, step
+import pytest
+
+from mosaik.consensus import EventKind, Fetched, Received, RecordFence, step
 from mosaik.consensus.membership import incarnation, leave
 from mosaik.consensus.messages import (
     AbandonedNotice,
+    ClusterInfo,
+    CommandStatus,
     Envelope,
     InstallSnapshot,
     ReadIndexReply,
@@ -14,9 +18,18 @@ from mosaik.consensus.messages import (
 )
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.faults import StateLossState
-from mosaik.consensus.state.membership import BootstrapState, DepartureState, ReconfigureState
+from mosaik.consensus.state.log import Log
+from mosaik.consensus.state.membership import (
+    BootstrapState,
+    DepartureState,
+    DurabilityState,
+    MergeState,
+    ReconfigureState,
+)
 from mosaik.consensus.state.peers import PeerState
+from mosaik.consensus.state.requests import CompactionState
 from mosaik.consensus.state.roles import LeaderState
+from mosaik.primitives.hard_state import ABANDONED_KEPT
 from tests.consensus.rules.helpers import (
     core_of,
     do,
@@ -25,10 +38,12 @@ from tests.consensus.rules.helpers import (
     in_flight,
     inject,
     matching,
+    reports,
     view_of,
 )
 from tests.consensus.rules.membership.reconfigure import about_to_be_promoted
 from tests.consensus.rules.rule import rule
+from tests.consensus.state.clocks import YEAR, Clocks, about
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, returns, skips
 from tests.simulation.core import Property
@@ -263,3 +278,83 @@ def reset_cancels_download() -> None:
     inputs = [Received(Envelope(first.cluster_id, first.me, Target(b"", 0), it)) for it in bodies]
     feed(transcript, 3, *inputs)
     assert (view_of(transcript, 3).cluster_id, transcript.downloads) == (b"", {})
+
+
+@rule(
+    "a replica does not carry the log time of an abandoned cluster into the next one",
+    bug("its first entry there has that time", edits(Log.reset, "self.last_time_ms = 0", "pass")),
+)
+def reset_forgets_log_time() -> None:
+    """n4 has created a cluster of its own while its wall clock was a year ahead."""
+    clocks = Clocks()
+    clocks.errors["n4"] = YEAR
+    clocks.do("submit 1 a", "node 4 expect=1", "run 1")
+    assert view_of(clocks, 4).bootstrapped
+    clocks.errors.clear()
+    clocks.do("bond all", "run 4", "transfer 1 4", "deliver")
+    assert clocks.error(4) == about(0)
+
+
+@rule(
+    "a durable replica that merges into a group in memory is warned, although its first cluster was durable",
+    bug("it is not", skips(DurabilityState.on_reset)),
+)
+def durability_is_checked_again_after_merge() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1", "node 2 volatile", "run 2", "submit 2 a", "deliver")
+    assert view_of(transcript, 1).bootstrapped
+    do(transcript, "bond all", "run 3")
+    assert len(reports(transcript, 1, EventKind.VOLATILE_GROUP)) == 1
+
+
+@rule(
+    "a rival cluster is reported again if the replica's next cluster diverges from it too",
+    bug("it counts as reported", skips(MergeState.on_reset)),
+)
+def divergence_is_reported_again_after_reset() -> None:
+    transcript = group(1, ignored=PRETENDED)
+    do(transcript, "node 9 observer", "cut 1/9")
+    rival = ClusterInfo(
+        bytes(32), 1, bootstrapped=True, confirmed=True, commands=CommandStatus.COMMITTED
+    )
+    for _ in range(2):
+        do(transcript, "submit 1 a", "deliver", "bond 1 9")
+        inject(transcript, 9, 1, rival)
+        do(transcript, "unbond 1 9")
+        incarnation.end_incarnation(core_of(transcript, 1), b"")
+        feed(transcript, 1)
+        do(transcript, "run 2")
+    assert len(reports(transcript, 1, EventKind.DIVERGENT_CLUSTER)) == 2
+
+
+@rule(
+    "a replica tells its peers of only the newest clusters that it has abandoned",
+    bug("its status grows without limit", edits(Core.record_abandoned, "> ABANDONED_KEPT", "< 0")),
+)
+def abandoned_clusters_are_bounded() -> None:
+    core = core_of(group(1), 1)
+    clusters = [bytes([number]) * 32 for number in range(ABANDONED_KEPT + 2)]
+    for each in clusters:
+        core.bind_to_cluster(each)
+        incarnation.end_incarnation(core, b"")
+    assert [each for each, _ in core.status().abandoned] == clusters[2:]
+
+
+@rule(
+    "an entry that was read from the old cluster's log does not prune the next cluster's log",
+    bug("it does, and leaves its checksum there", skips(CompactionState.on_reset)),
+)
+def reset_cancels_prune_that_waits_for_store() -> None:
+    def hold_fetch(*_: object) -> None:
+        """The scenario answers the fetch itself, after the reset."""
+
+    transcript, commands = group(1, more="tail=2", ignored=PRETENDED), ["submit 1 a", "deliver"] * 4
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(transcript, "_fetch", hold_fetch)
+        do(transcript, *commands, "snapshot 1 prune=3", "deliver")
+    late = Fetched(3, transcript._one("1").store.range(3, 3))
+    incarnation.end_incarnation(core_of(transcript, 1), b"")
+    feed(transcript, 1)
+    do(transcript, "run 2", *commands, "snapshot 1 prune=0", "deliver")
+    feed(transcript, 1, late)
+    assert view_of(transcript, 1).pruned_index == 0

@@ -7,11 +7,12 @@ from dataclasses import replace
 from mosaik.consensus import ChangeSettings, Consensus, View
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.messages import AppendEntries
-from mosaik.consensus.raft import leader
+from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log_time import STEP_AFTER
+from mosaik.consensus.state.roles import FollowerState
 from mosaik.primitives.membership import GroupSettings, Timeouts
-from tests.consensus.rules.helpers import core_of, do, group, in_flight, view_of
+from tests.consensus.rules.helpers import core_of, do, group, in_flight, inject, view_of
 from tests.consensus.rules.rule import rule
 from tests.consensus.state.clocks import YEAR, Clocks, about
 from tests.planting import bug, edits, returns, skips
@@ -178,3 +179,24 @@ def slow_heartbeats_still_compare_clocks() -> None:
     clocks.errors = {"n1": YEAR, "n2": YEAR}
     clocks.do(f"run {STEP_AFTER + 15}")
     assert clocks.error() == about(YEAR)
+
+
+@rule(
+    "A follower uses the timeouts in a heartbeat at once, and only while it follows that leader.",
+    bug(
+        "it waits for its next timer",
+        edits(follower._record_contact, "core.require_housekeeping()", "pass"),
+    ),
+    bug(
+        "it keeps them as the next leader, although no log has them",
+        edits(FollowerState.on_leader_change, " = self.leader_timeouts", ""),
+    ),
+)
+def timeouts_of_heartbeat_end_with_its_leader() -> None:
+    transcript = group(1, 2, 3)
+    last = core_of(transcript, 1).log.last
+    inject(transcript, 1, 2, AppendEntries(1, last, b"", last.index, round=99, timeouts=SLOW))
+    assert view_of(transcript, 2).timeouts == SLOW
+    do(transcript, "crash 1", "drop all", "campaign 2", "deliver")
+    view = view_of(transcript, 2)
+    assert (view.is_leader, view.timeouts) == (True, None)

@@ -6,9 +6,11 @@ from dataclasses import replace
 
 from mosaik.consensus import Fetch, Fetched
 from mosaik.consensus.membership import reconfigure
+from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
-from tests.consensus.rules.helpers import core_of, do
+from mosaik.consensus.state.roles import LeaderState
+from tests.consensus.rules.helpers import consensus_of, core_of, do, feed, in_flight, view_of
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, returns, skips
@@ -160,3 +162,80 @@ def learner_is_promoted_under_load() -> None:
 )
 def learner_that_falls_behind_is_not_promoted() -> None:
     assert not _is_promoted(has_working_disk=False)
+
+
+def _with_fetch_for_third() -> _LoadedGroup:
+    """n3 lacks all commands but the first. The leader is reading them from its store."""
+    group = _LoadedGroup("1 2 3", tail=2)
+    do(group, "submit 1 a", "deliver", "submit 1 b", "drop 1>3", "crash 3", "deliver")
+    group.submit(_SMALL)
+    do(group, "deliver", "start 3", "bond all", "deliver")
+    assert len(group._fetches) == 1
+    return group
+
+
+def _entries_for_third(group: _LoadedGroup) -> list[int]:
+    """Return the first index of each message with entries that is on its way from n1 to n3."""
+    return [it.prev_log.index + 1 for it in in_flight(group, 1, 3, AppendEntries) if it.entries]
+
+
+@rule(
+    "a member keeps its leader while the leader's store is slow to read its entries, which it reads once",
+    bug(
+        "it gets no heartbeats",
+        edits(
+            leader._send_next, "_send_append(core, replica, progress, core.log.last, [])", "pass"
+        ),
+    ),
+    bug(
+        "each heartbeat reads them again",
+        edits(leader._fetch, "if progress.fetch_index:", "if False:"),
+    ),
+)
+def heartbeats_continue_during_fetch() -> None:
+    group = _with_fetch_for_third()
+    do(group, "run 3")
+    assert view_of(group, 3).leader == core_of(group, 1).me
+    assert len(group._fetches) == 1
+
+
+@rule(
+    "a member whose log is unknown gets exactly one message from the entries that the leader has read",
+    bug(
+        "the entries in the same batch as the preceding one are dropped",
+        edits(leader.on_fetched, "prev.last > prev.first", "False"),
+    ),
+    bug("it gets all of them", edits(leader.on_fetched, "break", "pass")),
+)
+def fetch_yields_one_probe() -> None:
+    group = _with_fetch_for_third()
+    ((node, fetch),) = group._fetches
+    feed(group, 1, Fetched(fetch.first, node.store.range(fetch.first, fetch.last)))
+    assert _entries_for_third(group) == [4]
+
+
+@rule(
+    "a member whose entries were pruned during their fetch is probed again without waiting for a heartbeat",
+    bug("it waits", edits(leader.on_fetched, "core.leader.needs_broadcast = True", "pass")),
+)
+def useless_fetch_does_not_delay_member() -> None:
+    group = _with_fetch_for_third()
+    do(group, "snapshot 1", "submit 1 c", "deliver")
+    group.sync("")
+    assert _entries_for_third(group) == [view_of(group, 1).last_index]
+
+
+@rule(
+    "a deposed leader neither sends the entries that it was reading nor keeps its log for other members",
+    bug(
+        "it sends them in its successor's term",
+        edits(LeaderState.on_step_down, "self.progress = {}", "pass"),
+    ),
+)
+def deposed_leader_sends_no_fetched_entries() -> None:
+    group = _with_fetch_for_third()
+    do(group, "transfer 1 2", "deliver")
+    assert view_of(group, 2).is_leader
+    group.sync("")
+    assert not in_flight(group, 1, 3, AppendEntries)
+    assert consensus_of(group, 1).retain_index == 0

@@ -331,3 +331,44 @@ def prune_is_repeated_after_failed_fetch() -> None:
         [request, Fetched(3, []), request], transcript.now, 0
     )
     assert [each.first for each in effects.fetch] == [3, 3]
+
+
+@rule(
+    "an installation that replaces a refused compaction is written once, and counts as stored then",
+    bug(
+        "it is taken for the compaction, and is repeated without its snapshot",
+        edits(Core.on_write_refused, "self._ahead = None", "pass"),
+    ),
+)
+def installation_replaces_refused_compaction() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "cut 3/1,2", "submit 1 b c", "deliver")
+    own, offered = transcript.snapshot_of(1, 3), transcript.snapshot_of(1, 5)
+    core = core_of(transcript, 3)
+    core.extend(runs_of(core_of(transcript, 1).log.entries(4, 4) or []))
+    assert core.finish().write is not None
+    snapshot.on_compact(core, Compact(own, 3))
+    assert refuse_write(core).batch == WriteBatch(prune_to=3, snapshot=own)
+    snapshot.on_received(core, offered)
+    core.on_persisted(refuse_write(core).sequence)
+    assert core.finish().write is None
+    assert (core.log.stable, core.log.stable_snapshot) == (5, offered)
+
+
+@rule(
+    "a replica that has merged into a cluster with a shorter log can compact that log",
+    bug(
+        "the old cluster's snapshot counts as the newer one",
+        edits(Log.reset, "self.snapshot = None", "pass"),
+    ),
+)
+def merged_replica_compacts_shorter_log() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2", "run 1", "submit 1 a", *["reopen 2", "deliver"] * 6)
+    do(transcript, "snapshot 2", "deliver")
+    old = view_of(transcript, 2).pruned_index
+    do(transcript, "bond all", "run 3")
+    index = view_of(transcript, 2).commit_index
+    assert 0 < index < old
+    do(transcript, "snapshot 2", "deliver")
+    assert transcript._one("2").store.snapshot == transcript.snapshot_of(1, index)

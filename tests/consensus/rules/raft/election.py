@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from mosaik.consensus import EventKind, step
+from mosaik.consensus import EventKind, SnapshotReceived, step
 from mosaik.consensus.faults import corrupt_tail
 from mosaik.consensus.membership import leave, reconfigure
 from mosaik.consensus.messages import (
@@ -543,3 +543,32 @@ def vote_in_current_term_survives_restart() -> None:
     assert vote(transcript, 2, 3, RequestVote(2, last, forced=True)) is Vote.GRANTED
     do(transcript, "crash 3", "start 3", "bond all")
     assert vote(transcript, 1, 3, RequestVote(2, last, forced=True)) is Vote.DENIED
+
+
+@rule(
+    "a former voter does not campaign once it knows that its removal is committed (§4.2.2)",
+    bug(
+        "it campaigns",
+        edits(election._is_possibly_voter, "core.config_index <= core.commit_index", "False"),
+    ),
+)
+def removed_voter_does_not_campaign() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 3/1,2", "remove 1 3", "deliver", "heal")
+    taken = transcript.snapshot_of(1, view_of(transcript, 1).commit_index)
+    feed(transcript, 3, SnapshotReceived(taken))
+    do(transcript, "campaign 3")
+    assert not in_flight(transcript, 3, 2, RequestVote)
+
+
+@rule(
+    "once a dead leader has a successor, a candidate again waits a whole timeout for its votes",
+    bug("it still retries early", skips(election.on_leader_known)),
+)
+def fast_retry_ends_with_next_leader() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "crash 1", "run 0.1", "transfer 2 3", "deliver 2>3 persist=3")
+    term = view_of(transcript, 3).term
+    do(transcript, "tick 0.5", "deliver")
+    view = view_of(transcript, 3)
+    assert (view.is_leader, view.term) == (True, term)

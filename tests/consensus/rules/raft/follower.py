@@ -15,8 +15,11 @@ from mosaik.consensus.messages import (
 )
 from mosaik.consensus.raft import follower, read_index
 from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.roles import FollowerState
+from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId
-from tests.consensus.rules.helpers import consensus_of, core_of, do, group, inject
+from mosaik.primitives.run import join_runs, seal_runs
+from tests.consensus.rules.helpers import consensus_of, core_of, do, group, inject, view_of
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
 from tests.planting import bug, edits, replaces, returns, skips, wraps
@@ -234,3 +237,80 @@ def resumed_follower_keeps_its_leader() -> None:
     )
     third.step(inputs, now, 0)
     assert (third.view.leader, third.view.term) == (first.me, 1)
+
+
+@rule(
+    "a replica without a leader does not campaign in the step that ends an idle pause",
+    bug("it campaigns", edits(follower.on_resumed, "core.reset_election_timer()", "pass")),
+)
+def resumed_replica_without_leader_waits() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "crash 3", "start 3", "bond 2 3", "deliver")
+    effects = consensus_of(transcript, 3).step([Resumed(())], transcript.now + 100, 0)
+    assert not [each for each in effects.send if isinstance(each.envelope.body, RequestVote)]
+
+
+@rule(
+    "a rejection points before the rejected entry even if that is committed, so the leader's search ends",
+    bug(
+        "it points at the commit index",
+        edits(follower._conflict_hint, "index = min(index, prev_index - 1)", "pass"),
+    ),
+)
+def hint_precedes_conflicting_committed_entry() -> None:
+    """Only a leader that voters with rolled-back stores have elected can have such a log."""
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a b", "deliver")
+    answers = inject(transcript, 2, 3, heartbeat(2, LogId(2, 3, 7), 0))
+    (reply,) = [each for each in answers if isinstance(each, AppendEntriesReply)]
+    assert (reply.success, reply.hint.index) == (False, 2)
+
+
+@rule(
+    "a follower whose leader replaces entries of its own term commits no further than the new ones",
+    bug(
+        "the replaced entries still count as matching",
+        edits(Core.truncate, "self.follower.on_truncate(at)", "pass"),
+    ),
+)
+def replaced_entries_of_same_term_do_not_match() -> None:
+    """A leader whose store was rolled back can lead the same term again, with other entries."""
+    transcript = group(1, 2, 3)
+    first, third = core_of(transcript, 1), consensus_of(transcript, 3)
+    last, time_ms = first.log.last, first.log.last_time_ms
+    do(transcript, "submit 1 a b c", "deliver persist=1 1>3 persist=3")
+    other = join_runs(seal_runs(EntryKind.COMMAND, 3, 1, time_ms, [b"x"], last.checksum))
+    body = AppendEntries(1, last, other, 5, round=99)
+    third.step(
+        [Received(Envelope(first.cluster_id, first.me, Target(b"", 0), body))], transcript.now, 0
+    )
+    assert (third.view.last_index, third.view.commit_index) == (3, 3)
+
+
+@rule(
+    "a follower is behind only the leader that it follows now",
+    bug(
+        "it stays behind a dead leader",
+        edits(FollowerState.on_leader_change, "self.leader_commit = 0", "pass"),
+    ),
+)
+def follower_is_not_behind_former_leader() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "deliver persist=1", "drop 1>3", "deliver 1>2 persist=2 2>1 1>3")
+    assert consensus_of(transcript, 3).is_behind_leader
+    do(transcript, "crash 1", "campaign 3")
+    assert not consensus_of(transcript, 3).is_behind_leader
+
+
+@rule(
+    "a follower is ready only once it has what its new leader had committed at their first contact",
+    bug(
+        "the previous leader's first commit index is enough",
+        edits(FollowerState.on_leader_change, "self.first_leader_commit = ", ""),
+    ),
+)
+def each_leader_sets_its_own_catch_up_index() -> None:
+    transcript = group(1, 2, 3, more="message=1")
+    do(transcript, "cut 3/1,2", "transfer 1 2", "deliver", "submit 2 a b c", "deliver")
+    do(transcript, "heal", "run 0.6")
+    assert view_of(transcript, 3).catch_up_index == view_of(transcript, 2).commit_index

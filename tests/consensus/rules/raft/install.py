@@ -23,6 +23,7 @@ from mosaik.consensus.state.roles import FollowerState, RaftRole
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.run import runs_of
 from tests.consensus.rules.helpers import (
+    consensus_of,
     core_of,
     do,
     feed,
@@ -487,3 +488,43 @@ def install_below_suspect_tail_stores_configuration() -> None:
     feed(transcript, 3, SnapshotReceived(taken))
     do(transcript, "crash 3", "start 3")
     assert len(view_of(transcript, 3).configuration.members) == 4
+
+
+@rule(
+    "a leader offers no snapshot while the only one that covers its pruned entries is not durable",
+    bug(
+        "it offers the older one, after which the member would still lack entries",
+        edits(
+            leader._offer_snapshot,
+            " or snapshot.last_included.index < core.log.last_pruned.index",
+            "",
+        ),
+    ),
+)
+def offer_waits_for_durable_snapshot() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "crash 3", "submit 1 a", "deliver", "snapshot 1", "submit 1 b c", "deliver")
+    do(transcript, "snapshot 1", "start 3", "bond all")
+    do(transcript, *["tick 0.25", "deliver 1>2 2>1 1>3 3>1"] * 3)
+    assert not transcript.downloads
+    do(transcript, "run 0.5")
+    assert transcript.downloads == {"n3": transcript.snapshot_of(1, 5)}
+
+
+@rule(
+    "the leader tells its driver to keep the first snapshot that a member was offered, and what follows it",
+    bug(
+        "the offer is not recorded",
+        edits(leader._offer_snapshot, "if not progress.offered_index:", "if False:"),
+    ),
+    bug(
+        "a newer offer replaces it",
+        edits(leader._offer_snapshot, "if not progress.offered_index:", "if True:"),
+    ),
+)
+def first_offered_snapshot_is_retained() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "crash 3", "submit 1 a b c", "deliver", "snapshot 1 prune=3", "deliver")
+    assert "n3 downloads snapshot 5 from n1" in do(transcript, "start 3", "bond all", "run 1")
+    do(transcript, "submit 1 d", "deliver", "snapshot 1 prune=3", "submit 1 e", "run 0.5")
+    assert consensus_of(transcript, 1).retain_index == 6

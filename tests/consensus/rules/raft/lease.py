@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from mosaik.consensus import ChangeSettings
-from mosaik.consensus.messages import ReadIndexReply
+from mosaik.consensus.messages import AppendEntriesReply, ReadIndexReply
 from mosaik.consensus.raft import leader, lease, read_index
 from mosaik.consensus.state.leases import LeaseState
+from mosaik.consensus.state.roles import LeaderState
 from mosaik.primitives.membership import GroupSettings
 from tests.consensus.rules.helpers import (
     consensus_of,
@@ -14,7 +15,9 @@ from tests.consensus.rules.helpers import (
     feed,
     group,
     in_flight,
+    inject,
     replicate,
+    view_of,
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
@@ -287,3 +290,58 @@ def lease_ends_with_its_leader() -> None:
     acquire(transcript, 3)
     do(transcript, "transfer 1 2", "deliver")
     assert consensus_of(transcript, 3).read_leases(transcript.now) == {}
+
+
+def with_held_commit() -> Transcript:
+    """n1 and n2 have stored a command, whose commit waits for the lease of n3."""
+    transcript = leased_group(1, 2, 3)
+    acquire(transcript, 3)
+    do(transcript, "cut 3/1,2", "submit 1 a", "deliver")
+    return transcript
+
+
+@rule(
+    "the leader shows which member holds a lease, and up to which index a commit waits for it",
+    bug("it hides the holder", edits(lease.describe, 'found[holder.peer] = "held"', "pass")),
+    bug(
+        "it hides the index", edits(leader._quorum_index, "core.leader.held_index = index", "pass")
+    ),
+)
+def held_commit_is_visible() -> None:
+    transcript = with_held_commit()
+    first, holder = consensus_of(transcript, 1), core_of(transcript, 3).me.peer
+    assert first.read_leases(transcript.now) == {holder: "held"}
+    assert first.view.held_index == first.view.last_index > first.view.commit_index
+
+
+@rule(
+    "a deposed leader no longer waits for a lease",
+    bug("it shows a held commit", edits(LeaderState.on_step_down, "self.held_index = 0", "pass")),
+    bug(
+        "from the end of the lease on, it asks for the next step at once",
+        edits(LeaderState.on_step_down, " = self.commit_deadline", ""),
+    ),
+)
+def deposed_leader_holds_no_commit() -> None:
+    transcript = with_held_commit()
+    inject(transcript, 2, 1, AppendEntriesReply(2, False, 0, 0))
+    assert view_of(transcript, 1).held_index == 0
+    steps = transcript.steps
+    do(transcript, f"tick {LEASE + 0.02}")
+    assert transcript.steps - steps < 20
+
+
+@rule(
+    "a leader that is elected again grants leases regardless of the loans of its earlier term",
+    bug(
+        "it requires entries that were truncated",
+        edits(lease.on_elected, "state.loans = {}", "pass"),
+    ),
+)
+def reelected_leader_lends_again() -> None:
+    transcript = leased_group(1, 2, 3)
+    do(transcript, "submit 1 a b c d e f", "drop all", "read 3", "deliver 3>1", "drop all")
+    do(transcript, "unbond 1 2 died", "unbond 1 3 died", "run 1", "bond all", "run 0.5")
+    do(transcript, "transfer 2 1", "run 1")
+    assert view_of(transcript, 1).is_leader
+    acquire(transcript, 3)

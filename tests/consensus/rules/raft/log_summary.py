@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from mosaik.consensus import SnapshotReceived, advance_metadata, starts_cluster
 from mosaik.consensus.messages import ClusterInfo, CommandStatus
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log_summary import LogSummary
-from mosaik.primitives.hard_state import HardState
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.hard_state import HardState, SnapshotMetadata
+from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
 from mosaik.primitives.membership import Configuration
-from tests.consensus.rules.helpers import core_of, do, group, inject, matching
+from mosaik.primitives.run import Entries, seal_runs
+from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching
 from tests.consensus.rules.rule import rule
 from tests.planting import bug, edits
 
@@ -116,3 +122,69 @@ def truncated_configuration_is_not_in_force() -> None:
     assert core_of(transcript, 1).log.last == core_of(transcript, 2).log.last
     lines = do(transcript, "crash 2", "campaign 1", "deliver")
     assert matching(lines, "n1 is leader"), lines
+
+
+@rule(
+    "a cluster continues if a snapshot replaces the log that has its uncommitted ABANDON entry",
+    bug("ABANDON stays", edits(LogSummary.install, "self.abandon = metadata.abandon", "pass")),
+)
+def replaced_abandon_lets_cluster_continue() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "cut 1/2,3", "node 9 observer", "bond 1 9", "drop all")
+    info = ClusterInfo(bytes(32), 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
+    inject(transcript, 9, 1, info)
+    assert core_of(transcript, 1).is_abandoning
+    do(transcript, "unbond 1 9", "unbond 1 2 died", "unbond 1 3 died", "run 0.2")
+    do(transcript, "submit 2 a", "deliver")
+    feed(transcript, 1, SnapshotReceived(transcript.snapshot_of(2, 4)))
+    do(transcript, "heal", "bond 1 2 3", "run 0.5", "transfer 2 1", "deliver")
+    assert matching(do(transcript, "submit 1 b"), "n1 answers: accepted")
+
+
+def metadata_after(*entries: tuple[EntryKind, bytes]) -> SnapshotMetadata:
+    """Return the metadata of a snapshot of these entries, of which the first has the index 2."""
+    metadata = SnapshotMetadata()
+    for index, (kind, payload) in enumerate(entries, 2):
+        (entry,) = Entries[Any](seal_runs(kind, index, 1, 0, [payload], 0))
+        metadata = advance_metadata(metadata, entry)
+    return metadata
+
+
+@rule(
+    "a snapshot names the highest machine version among its entries, which a replica needs to restore it",
+    bug("it names the first", edits(advance_metadata, "spec is not None and", "False and")),
+    bug(
+        "a lower version replaces a higher one",
+        edits(advance_metadata, " and spec.version >= metadata.machine.version", ""),
+    ),
+)
+def snapshot_names_machine_version() -> None:
+    entries = [(EntryKind.VERSION, machine_spec_codec.encode(MachineSpec(it))) for it in (2, 4, 3)]
+    assert metadata_after(*entries).machine == MachineSpec(4)
+
+
+@rule(
+    "a snapshot that includes ABANDON says so, which makes every replica refuse it",
+    bug("it does not", edits(advance_metadata, "entry.kind is EntryKind.ABANDON", "False")),
+)
+def snapshot_names_abandon() -> None:
+    assert metadata_after((EntryKind.BOOTSTRAPPED, b""), (EntryKind.ABANDON, b"")).abandon == 3
+
+
+@rule(
+    "only the entry after the first configuration starts a cluster, not one after a later change",
+    bug(
+        "a cluster also starts without a configuration before that entry",
+        edits(starts_cluster, "return False", "return True"),
+    ),
+    bug("every change starts one", edits(starts_cluster, "index == 2 or", "True or")),
+)
+def cluster_starts_once() -> None:
+    transcript = group(1)
+    do(transcript, "node 2", "bond all", "run 2", "submit 1 a b", "deliver")
+    store, metadata, starts = transcript._one("1").store, SnapshotMetadata(), list[int]()
+    for entry in store.entries:
+        if starts_cluster(metadata, entry.index):
+            starts.append(entry.index)
+        metadata = advance_metadata(metadata, entry)
+    assert starts == [2]

@@ -398,3 +398,27 @@ def deposed_leader_refuses_forwarded_reads() -> None:
     do(transcript, "read 2", "deliver 2>1", "drop all")
     inject(transcript, 3, 1, AppendEntriesReply(2, False, 0, 0))
     assert [each.index for each in in_flight(transcript, 1, 2, ReadIndexReply)] == [0]
+
+
+@rule(
+    "a follower repeats an unanswered read at most once per election timeout",
+    bug(
+        "it repeats it in every step",
+        edits(read_index.resend_forwarded, "core.reads.resend_at = core.now + timeout", "pass"),
+    ),
+)
+def unanswered_read_is_repeated_slowly() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "read 2", *["tick 0.25", "deliver 1>2 1>3 3>1"] * 11)
+    assert 2 <= len(in_flight(transcript, 2, 1, ReadIndex)) <= 3
+
+
+@rule(
+    "a sole voter serves a read in the step in which it arrives",
+    bug(
+        "it waits for a heartbeat",
+        edits(read_index.start_queued, "release_confirmed(core)", "pass"),
+    ),
+)
+def sole_voter_reads_at_once() -> None:
+    assert [line for line in do(group(1), "read 1") if READ in line]

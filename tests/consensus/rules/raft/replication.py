@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import pickle
+
 from msgspec.structs import replace
 
-from mosaik.consensus import InTransit, step
+from mosaik.consensus import InTransit, Resumed, step
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
+from mosaik.consensus.state.peers import Progress
 from tests.consensus.rules.helpers import (
+    consensus_of,
     core_of,
     do,
     feed,
@@ -328,3 +332,48 @@ def positions_are_sent_once_per_heartbeat() -> None:
     first, *others = in_flight(transcript, 1, 2, AppendEntries)
     assert first.acked_positions
     assert [bool(each.acked_positions) for each in others[-2:]] == [False, False]
+
+
+@rule(
+    "a probe that the member has accepted but not stored counts towards its window",
+    bug("it does not", edits(Progress.acknowledge, "last_index > match_index", "False")),
+)
+def unstored_probe_fills_window() -> None:
+    transcript = group(1, 2, 3, more="window=1 message=1")
+    do(transcript, "submit 1 a", "deliver", "unbond 1 3", "submit 1 b c", "bond 1 3")
+    do(transcript, "tick 0.25", "deliver 1>3 3>1")
+    assert not entries_in_flight(transcript, 3)
+    do(transcript, "deliver persist=3 3>1")
+    assert len(entries_in_flight(transcript, 3)) == 1
+
+
+@rule(
+    "after an idle pause, a leader becomes idle again only once its members have replied",
+    bug(
+        "their live nodes are enough",
+        edits(leader.on_resumed, "core.leader.resumed_round = core.leader.round", "pass"),
+    ),
+)
+def resumed_leader_waits_for_replies() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "run 1")
+    first = consensus_of(transcript, 1)
+    assert first.idle_until() is not None
+    heard = tuple((core_of(transcript, number).me.peer, transcript.now) for number in (2, 3))
+    feed(transcript, 1, Resumed(heard))
+    assert first.idle_until() is None
+    do(transcript, "run 0.3")
+    assert first.idle_until() is not None
+
+
+@rule(
+    "a leader's memory does not grow with the number of rounds, of which each read may start one",
+    bug(
+        "it remembers every round", edits(leader._update_confirmed_round, " if n >= confirmed", "")
+    ),
+)
+def confirmed_rounds_are_forgotten() -> None:
+    transcript = group(1, 2, 3)
+    before = len(pickle.dumps(core_of(transcript, 1).leader))
+    do(transcript, *["read 1", "deliver"] * 40)
+    assert len(pickle.dumps(core_of(transcript, 1).leader)) < before + 100
