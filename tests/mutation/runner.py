@@ -61,7 +61,12 @@ def in_child(function: Callable[[], T]) -> T:
     """
     context = multiprocessing.get_context("fork")
     reader, writer = context.Pipe(duplex=False)
-    child = context.Process(target=lambda: writer.send(function()), daemon=True)
+
+    def main() -> None:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # The parent reports Ctrl-C.
+        writer.send(function())
+
+    child = context.Process(target=main, daemon=True)
     with reader:
         with writer:
             child.start()

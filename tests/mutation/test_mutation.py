@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.mutation.__main__ import select
 from tests.mutation.harmless import recorded_reasons
 from tests.mutation.mutations import mutations_of, sample
 from tests.platforms import needs_linux
@@ -107,3 +108,16 @@ def test_every_recorded_reason_names_a_change_of_the_core() -> None:
         for mutation in mutations_of(path, conditions=conditions)
     }
     assert [name for name, why in recorded_reasons().items() if name not in names or not why] == []
+
+
+def test_select_accepts_each_spelling_of_a_path_in_the_core(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.chdir(ROOT)
+    starts = ("", "mosaik/consensus/", "./mosaik/consensus/", f"{ROOT}/mosaik/consensus/")
+    for start in starts:
+        found = select(f"{start}raft/readiness.py", conditions=False)
+        assert {it.path for it in found} == {Path("mosaik/consensus/raft/readiness.py")}
+    for wrong in ("readiness.py", "mosaik/replica", ".."):
+        with pytest.raises(SystemExit, match="is not in mosaik"):
+            select(wrong, conditions=False)
