@@ -23,7 +23,7 @@ from bench.load import KEYS, VALUE
 from bench.processes import run_client
 from bench.report import table
 from bench.snapshot_member import Join, LongestStall, WatchedMap, peak_memory
-from mosaik import Group, Network, SnapshotPolicy
+from mosaik import ConsensusConfig, Group, Network, SnapshotPolicy
 from mosaik.groups import Observer
 from mosaik.machines import Map
 from mosaik.testing import Cluster
@@ -124,7 +124,15 @@ async def _start(
     settings = {"enabled": growth.snapshots}
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
         cluster = Cluster(
-            directory, storage=growth.storage, network=NETWORK, snapshots=settings, machine=machine
+            directory,
+            storage=growth.storage,
+            network=NETWORK,
+            consensus={
+                "bootstrap_delay": ConsensusConfig().bootstrap_delay
+            },  # as in `snapshot_member`
+            snapshots=settings,
+            machine=machine,
+            wrapper=["env"],  # A forked node would start faster, and be larger.
         )
         async with cluster, Network(NETWORK, bootstrap=cluster.addresses) as network:
             await cluster.wait_online()

@@ -45,7 +45,7 @@ class Mosaik:
             storage=self._storage,
             network=mosaik_client.NETWORK,
             machine="mosaik.machines:KeyValue",
-            wrapper=self._wrapper,
+            wrapper=self._wrapper or ["env"],  # A forked node would start faster, and be larger.
         )
         self._configure(routes)
         await self.cluster.start()

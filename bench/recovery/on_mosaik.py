@@ -65,6 +65,7 @@ class RecoverableMosaik(Mosaik):
             storage=self._storage,
             network=self.cluster.network,
             machine=old["group"]["machine"],
+            wrapper=["env"],  # A forked node would not pay for its imports.
         )
         (node,) = cluster
         target = node.storage, f"--data-dir={node.data_dir}"

@@ -18,6 +18,7 @@ import msgspec
 from examples.demo.load import DemoRecord, LoadGenerator, generations
 from examples.demo.verify import verify
 from examples.demo.watchdog import Watchdog
+from mosaik._system.prctl import IS_LINUX
 from mosaik._util.loops import run_together
 from mosaik.config import Config
 from mosaik.errors import ConfigError
@@ -125,6 +126,8 @@ async def run_demo(options: DemoOptions, directory: Path, say: Callable[[str], N
         storage=storage,
         network="mosaik-demo",
         snapshots={"entries": SNAPSHOT_INTERVAL},
+        # With a wrapper, each node imports mosaik itself, so the watchdog sees that work.
+        wrapper=["env"] if IS_LINUX else [],
     )
     watchdog = Watchdog(cluster, say)
     try:

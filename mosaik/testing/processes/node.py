@@ -7,7 +7,7 @@ from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple, cast
+from typing import IO, Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -24,7 +24,8 @@ from mosaik.testing.faults import (
     read_faults,
     write_faults,
 )
-from mosaik.testing.processes.process import Process, ProcessEnded, ProcessEvent
+from mosaik.testing.processes.forked import fork_node
+from mosaik.testing.processes.process import MAX_LINE, Child, Process, ProcessEnded, ProcessEvent
 from mosaik.testing.processes.results import ResultReader
 from mosaik.testing.report.masking import mask_for
 from mosaik.testing.report.timeline import Lane, Track
@@ -69,6 +70,10 @@ class _NodeProcess(Process):
         super().__init__(command, log=lane.log, environ=environ, inherit_settings=False)
         self._lane: Final = lane
         self._record_role: Final = record_role
+
+    async def _spawn(self, environ: Mapping[str, str], log: IO[bytes]) -> Child:
+        forked = await fork_node(self._command, environ, log, MAX_LINE)
+        return forked or await super()._spawn(environ, log)
 
     def _on_event(self, event: ProcessEvent) -> None:
         self._record_role(event)
