@@ -139,6 +139,14 @@ def _return_template(template: _Template) -> None:
             _idle.pop(0).end()
 
 
+class _OutputProtocol(asyncio.StreamReaderProtocol):
+    """Closes the pipe at its end. With the base class, uvloop keeps it open, unlike asyncio's own loop."""
+
+    def eof_received(self) -> bool:
+        super().eof_received()
+        return False
+
+
 class ForkedNode:
     """A forked node, with the members of `asyncio.subprocess.Process` that `Process` uses."""
 
@@ -245,9 +253,7 @@ async def _fork(template: _Template, request: bytes, log: IO[bytes], limit: int)
         if not pid:
             raise EOFError
         stdout = asyncio.StreamReader(limit)
-        reading, _ = await loop.connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(stdout), our_output
-        )
+        reading, _ = await loop.connect_read_pipe(lambda: _OutputProtocol(stdout), our_output)
         undo.callback(reading.close)
         # Only this protocol lets a `StreamWriter` wait until it is closed.
         protocol = asyncio.StreamReaderProtocol(asyncio.StreamReader())

@@ -20,7 +20,7 @@ from mosaik.testing import Cluster, ClusterNode, ProcessEnded
 from mosaik.testing.processes import forked
 from tests.platforms import needs_linux
 from tests.process_table import descendants, running, stopped
-from tests.waiting import until
+from tests.waiting import turns, until
 
 pytestmark = needs_linux("forked nodes")
 
@@ -361,6 +361,20 @@ except ChildProcessError:
     print("no children")
 """
     assert subprocess.check_output([sys.executable, "-c", program, tmp_path]) == b"no children\n"
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_finished_node_leaves_no_descriptor_open(tmp_path: Path, loop: str) -> None:
+    async def open_pipes() -> int:
+        await turns(5)
+        return sum(each.is_fifo() for each in Path("/proc/self/fd").iterdir())
+
+    async def main() -> None:
+        before = await open_pipes()
+        assert is_forked(await run_once(tmp_path))
+        assert await open_pipes() <= before
+
+    pytest.importorskip(loop).run(main())
 
 
 def test_cluster_shortens_the_bootstrap_delay_unless_it_is_given(tmp_path: Path) -> None:
