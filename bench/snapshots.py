@@ -127,9 +127,8 @@ async def _start(
             directory,
             storage=growth.storage,
             network=NETWORK,
-            consensus={
-                "bootstrap_delay": ConsensusConfig().bootstrap_delay
-            },  # as in `snapshot_member`
+            # The group id must be that of `snapshot_member`, which has the default.
+            consensus={"bootstrap_delay": ConsensusConfig().bootstrap_delay},
             snapshots=settings,
             machine=machine,
             wrapper=["env"],  # A forked node would start faster, and be larger.

@@ -222,9 +222,8 @@ def _conditions(environ: Mapping[str, str]) -> object | None:
                 frozenset(environ.items()),
                 os.getcwd(),
                 Path().stat().st_ino,  # The directory may have been replaced.
-                Path(sysconfig.get_path("purelib"))
-                .stat()
-                .st_mtime_ns,  # It changes at an installation.
+                # This time changes when a package is installed.
+                Path(sysconfig.get_path("purelib")).stat().st_mtime_ns,
                 threading.current_thread(),  # A template ends with its thread.
                 os.getpriority(os.PRIO_PROCESS, 0),
                 Path("/proc/self/limits").read_bytes(),

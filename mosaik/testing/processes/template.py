@@ -86,9 +86,8 @@ def _main(parent: str, package: str) -> None:
         return
     exit_with_parent(int(parent))
     for name in _MODULES:
-        with suppress(
-            ImportError
-        ):  # uvloop is optional, and a node reports any other failure itself.
+        # uvloop is optional, and a node reports any other failure itself.
+        with suppress(ImportError):
             import_module(name)
     sys.stdout.flush()  # If a hook has printed something, this fails, because the pipe has no reader.
     _serve()
