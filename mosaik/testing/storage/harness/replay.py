@@ -9,6 +9,7 @@ disk's contents are unknown. That case, and any other call that the model cannot
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Self
@@ -19,7 +20,9 @@ from mosaik.testing.storage.harness.strace import CLONES, SYNCS, Descriptor, Sys
 
 #: Calls that submit writes which strace cannot see.
 _INVISIBLE_WRITES: Final = frozenset({"io_uring_enter", "io_submit"})
-_UNSUPPORTED: Final = frozenset({"sendfile", "copy_file_range", "splice", "openat2"})
+_UNSUPPORTED: Final = frozenset({"splice", "openat2"})
+#: An offset that a copy takes by reference. strace may add the value after the call.
+_COPY_OFFSET: Final = re.compile(r", (?:NULL|\[(\d+))")
 
 
 class _OpenFile:
@@ -44,7 +47,7 @@ class SyscallReplay:
     """Replays the system calls of consecutive processes into one `DiskModel`.
 
     Each process must have opened all of its files while it was traced. ``root`` must have started
-    empty.
+    empty, or with the files that were given to `DiskModel.load`.
     """
 
     def __init__(self, root: Path) -> None:
@@ -234,7 +237,9 @@ class SyscallReplay:
         data = b"".join(call.strings)[: call.result]
         if len(data) < call.result:
             raise NotVerifiable(f"a write of {call.result} bytes is too long to trace")
-        offset = self._offset(call)
+        self._write(file, self._offset(call), data, call)
+
+    def _write(self, file: _OpenFile, offset: int | None, data: bytes, call: Syscall) -> None:
         at = file.position if offset is None else offset
         if file.append or "RWF_APPEND" in call.flags:
             at = file.node.size
@@ -259,6 +264,22 @@ class SyscallReplay:
 
     _do_writev = _do_pwrite64 = _do_pwritev = _do_pwritev2 = _do_write
 
+    def _do_sendfile(self, call: Syscall) -> None:
+        source, target = map(self._file, call.descriptors[:: -1 if call.name == "sendfile" else 1])
+        offsets = [int(text) if text else None for text in _COPY_OFFSET.findall(call.text)]
+        source_offset, target_offset = [*offsets, None][:2]
+        if source is None:
+            if target is not None:
+                raise NotVerifiable(f"the store uses {call.name} on a file outside its directory")
+            return
+        at = source.position if source_offset is None else source_offset
+        if source_offset is None:
+            source.position += call.result
+        if target is not None and call.result:
+            self._write(target, target_offset, source.node.read()[at : at + call.result], call)
+
+    _do_copy_file_range = _do_sendfile
+
     def _do_ftruncate(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
         if file is not None:
@@ -272,6 +293,10 @@ class SyscallReplay:
 
     def _do_fallocate(self, call: Syscall) -> None:
         file = self._file(call.descriptors[0])
+        if file is not None and "PUNCH_HOLE" in call.text:
+            at, length = call.numbers[-2:]
+            if zeros := bytes(max(0, min(length, file.node.size - at))):
+                self.disk.write(file.node, at, zeros, str(call), call.ended)
         if file is None or "KEEP_SIZE" in call.text:
             return
         if "FALLOC_FL" in call.text:

@@ -20,8 +20,15 @@ WRITES: Final = ("write", "writev", "pwrite64", "pwritev", "pwritev2")
 FAILING_SYNCS: Final = ("fsync", "fdatasync", "msync", "syncfs")
 SYNCS: Final = (*FAILING_SYNCS, "sync")
 _SYNCS_ALL: Final = ("syncfs", "sync")
-#: The calls that can fail with ENOSPC.
-ALLOCATING_CALLS: Final = (*WRITES, "ftruncate", "fallocate")
+#: The calls with which the kernel copies from one file to another, as for `shutil.copyfile`.
+COPIES: Final = ("sendfile", "copy_file_range")
+#: The calls that change an open file. They can fail with ENOSPC.
+ALLOCATING_CALLS: Final = (*WRITES, *COPIES, "ftruncate", "fallocate")
+#: The calls that give a file a name, remove it or cut it, and that take its path.
+PATH_CHANGES: Final = (
+    *("rename", "renameat", "renameat2", "link", "linkat", "unlink", "unlinkat", "truncate"),
+)
+READS: Final = ("read", "readv", "pread64", "preadv", "preadv2")
 #: The beginnings of the names of calls whose string arguments are paths.
 _PATH_CALLS: Final = ("open", "creat", "truncate", "mkdir", "rmdir", "rename", "link", "unlink")
 #: The calls that start a thread or a process.
@@ -76,6 +83,12 @@ class Syscall(NamedTuple):
     def descriptors(self) -> Sequence[Descriptor]:
         """The descriptor arguments, in order."""
         return [_parse_descriptor(match) for match in _DESCRIPTOR.finditer(self._bare)]
+
+    @property
+    def path(self) -> str:
+        """The path of the descriptor on which the call works, or an empty string. A copy works on its target."""
+        found = self.descriptors[self.name == "copy_file_range" :]
+        return found[0].path if found else ""
 
     @property
     def strings(self) -> Sequence[bytes]:
@@ -148,6 +161,42 @@ def synchronous_descriptors(calls: Iterable[Syscall]) -> set[tuple[int, str]]:
         for call in calls
         if call.opened is not None and call.is_synchronous
     }
+
+
+def has_visible_writes(calls: Iterable[Syscall], directory: Path) -> bool:
+    """Return True if the store writes its files with system calls, and not only through a memory mapping."""
+    paths = (Path(call.path) for call in calls if call.name in WRITES)
+    return any(p.is_relative_to(directory) and not p.name.endswith("watermark") for p in paths)
+
+
+class IdleSyncs:
+    """Recognizes the syncs of a file that has not changed since the start, or since its previous sync.
+
+    A store that syncs on a timer makes them at any moment. No commit depends on them, so rules neither count
+    nor fail them.
+    """
+
+    def __init__(self) -> None:
+        self._changed: set[str] = set()
+
+    def is_idle(self, name: str, path: str) -> bool:
+        """Take note of the next system call, and return True if it is such a sync."""
+        if name in ALLOCATING_CALLS:
+            self._changed.add(path)
+        elif name in {"fsync", "fdatasync"}:
+            if path in self._changed:
+                self._changed.remove(path)
+            elif not Path(path).is_dir():
+                return True
+        return False
+
+
+def without_idle_syncs(calls: Sequence[Syscall], directory: Path) -> Sequence[Syscall]:
+    """Return the calls of a store without its `IdleSyncs`, if the trace can tell them."""
+    if not has_visible_writes(calls, directory):
+        return calls
+    syncs = IdleSyncs()
+    return [call for call in calls if not syncs.is_idle(call.name, call.path)]
 
 
 @cache

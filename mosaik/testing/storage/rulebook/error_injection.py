@@ -23,6 +23,7 @@ from mosaik.testing.storage.harness.strace import (
     Syscall,
     synchronous_descriptors,
     trace_syscalls,
+    without_idle_syncs,
 )
 from mosaik.testing.storage.rulebook.kill import (
     TWO_LOG_STEP,
@@ -142,7 +143,7 @@ def crash_after_failed_sync(context: RuleContext) -> FaultedCommit:
         worker.run(context.seed, STEP, 1)
         worker.kill()
     sync_descriptors = synchronous_descriptors(before)
-    for call in reversed(faulted):
+    for call in reversed(without_idle_syncs(faulted, directory)):
         opened = call.descriptors
         if call.result < 0 or not (opened and Path(opened[0].path).is_relative_to(directory)):
             continue

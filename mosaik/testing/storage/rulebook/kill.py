@@ -83,11 +83,14 @@ def expect_step(observed: Observation, minimum: int, maximum: int, when: str) ->
 def expect_stored(
     context: RuleContext, directory: Path, minimum: int, maximum: int, when: str
 ) -> None:
-    """Open a store in a new process, and assert that its last commit is from `minimum` to `maximum`."""
-    reader = context.start_worker()
-    observed = reader.read(context.seed, maximum, directory)
-    reader.close()
+    """Open a store in a new process, and assert that its last commit is from `minimum` to `maximum`.
+
+    The store must then accept another commit, and keep everything through a kill.
+    """
+    reader = Reopener(context, directory, context.seed, maximum)
+    observed = reader.reopen()
     expect_step(observed, minimum, maximum, when)
+    reader.require_going_on(observed, when)
 
 
 def require_poisoned(writer: WorkerProcess, seed: int, step: int) -> None:
@@ -116,9 +119,6 @@ def _kill_at_every_call(context: RuleContext) -> None:
     """Kill the writer at each write and each sync of each kind of commit, and check the store each time."""
     require_strace()
     directory = context.make_fast_directory("sweep")
-    # A server is killed faster than it shuts down.
-    has_server = bool(context.backend.server)
-    reader = Reopener(context, directory, context.seed, max(_SHAPES), isolated=has_server)
     unreached = set(_SHAPES)
     for step, before, calls in _trace_shapes(context, directory):
         for kill in chain(*faults_by_file(calls, (*WRITES, *SYNCS), directory, KILL)):
@@ -131,8 +131,7 @@ def _kill_at_every_call(context: RuleContext) -> None:
                 replies = writer.drain()
             writer.close()
             when = f"killed at {kill.hit or 'the end'} during a commit that {_SHAPES[step]}"
-            expect_step(reader.reopen(), last_step(replies, "ack", step - 1), step, when)
-            reader.close()
+            expect_stored(context, directory, last_step(replies, "ack", step - 1), step, when)
             if kill.hit:
                 unreached.discard(step)
     if unreached:

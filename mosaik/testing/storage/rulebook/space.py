@@ -37,12 +37,17 @@ def _append(log: GroupLog[Any], count: int) -> None:
     log.append(make_entries(count, log.last_id, size=_ENTRY_SIZE))
 
 
-def _stored_bytes(context: RuleContext, directory: Path) -> int:
-    total = 0
+def file_sizes(context: RuleContext, directory: Path) -> dict[Path, int]:
+    """Return the bytes of disk space that each file of a store takes."""
+    sizes: dict[Path, int] = {}
     for path in context.backend.files(directory):
         with suppress(FileNotFoundError):  # The engine may delete files in the background.
-            total += allocated_size(path)
-    return total
+            sizes[path] = allocated_size(path)
+    return sizes
+
+
+def _stored_bytes(context: RuleContext, directory: Path) -> int:
+    return sum(file_sizes(context, directory).values())
 
 
 def _eventually(condition: Callable[[], bool]) -> bool:

@@ -140,7 +140,7 @@ class WorkerProcess:
         """Open the store for a directory, and return `opened` or the error. Do not wait for a lock."""
         return self.request("try_open", *self.place(directory))
 
-    def try_step(self, seed: int, step: int) -> str:
+    def try_step(self, seed: int | str, step: int) -> str:
         """Make commit number `step` of the test workload, and return the `ack` or `failed` reply."""
         self.send("run", seed, step, 1)
         return self.receive_until("ran")[-2]
@@ -164,12 +164,12 @@ class WorkerProcess:
         reply = self.request("read", seed, limit, *self.place(directory))
         return msgspec.json.decode(reply.removeprefix("read "), type=Observation)
 
-    def intercept(self, name: str) -> int:
-        """Make the worker's system calls of this name wait until this process allows or fails them.
+    def intercept(self, *names: str) -> int:
+        """Make the worker's system calls with these names wait until this process allows or fails them.
 
         Return the descriptor of the seccomp listener through which that is done.
         """
-        self.send("intercept", name)
+        self.send("intercept", *names)
         self._channel.settimeout(HANG_TIMEOUT)
         reply, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 1)
         if not descriptors:

@@ -21,6 +21,8 @@ from mosaik._system.syncs import sync_directory
 from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import read_keys, using_keys
 from mosaik.storage import Store, open_storage
+from mosaik.storage.protocol import AnyStorage
+from mosaik.storage.registry import instance_for
 from mosaik.storage.transient import is_transient
 from mosaik.testing.storage.hangs import HANG_TIMEOUT
 
@@ -63,10 +65,16 @@ def _is_listening(port: int) -> bool:
 
 
 class Launcher:
-    """Opens stores, and owns the servers that it started for them."""
+    """Opens stores, and owns the servers that it started for them.
+
+    With ``keeps_objects``, a custom store is constructed only once. A node to which the application gave an
+    object also opens that object again after a failure.
+    """
 
     def __init__(self) -> None:
         self._servers: dict[Place, subprocess.Popen[bytes]] = {}
+        self.keeps_objects = False
+        self._objects: dict[Place, AnyStorage | None] = {}
 
     def prepare(self, place: Place) -> str | None:
         """Start the store's server unless it is running. Return the node's data directory, if any.
@@ -92,7 +100,7 @@ class Launcher:
         while True:
             try:
                 with using_keys(keys):
-                    store = open_storage(place.url, peer=peer, data_dir=data_dir)
+                    store = open_storage(self._target(place, data_dir), peer=peer, data_dir=data_dir)
                     store.shared.fence()  # as a node does; a failure closes the store
                     return store
             except (StorageLocked, StorageUnavailable) as error:
@@ -105,6 +113,14 @@ class Launcher:
                 if time.monotonic() - started >= timeout:
                     raise
             time.sleep(_POLL_INTERVAL)  # Only a retry shows either.
+
+    def _target(self, place: Place, data_dir: str | None) -> str | AnyStorage:
+        """Return the URL or the object to open."""
+        has_wrapper = "+" in place.url.partition(":")[0]  # Only the URL opens the wrapper too.
+        if self.keeps_objects and not has_wrapper and place not in self._objects:
+            self._objects[place] = instance_for(place.url, Path(data_dir) if data_dir else None)
+        kept = self._objects.get(place)
+        return place.url if kept is None else kept
 
     def _start(self, place: Place) -> None:
         if not IS_LINUX:
