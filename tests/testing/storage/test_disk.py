@@ -323,8 +323,8 @@ class LosslessReopener:
     def observe(self, _: FileTree) -> Observation:
         return self.observation
 
-    def observe_after_kill(self) -> Observation:
-        return self.observation
+    def go_on(self, *_: object) -> str:
+        return ""
 
     def close(self) -> None:
         """Do nothing."""

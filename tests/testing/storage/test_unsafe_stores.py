@@ -52,6 +52,13 @@ def test_unsafe_store_fails_intended_rule(
         (stores.SyncsOnThreads, "ERR-01"),
         (stores.ReadsToTheEnd, "POWER-01"),
         (stores.Compacts, "POWER-05"),
+        (stores.KeepsBackup, "POWER-07"),
+        (stores.CompactsLate, "POWER-07"),
+        (stores.CompactsLate, "KILL-05"),
+        (stores.CompactsLate, "ERR-13"),
+        (stores.Journal, "POWER-06"),
+        (stores.Journal, "ERR-14"),
+        (stores.SyncsWhileIdle, "ERR-01"),
         (stores.CreatesInPlace, "POWER-03"),
         (stores.SqliteWal, "POWER-01"),
         (stores.SqliteWal, "ERR-01"),
@@ -61,6 +68,12 @@ def test_unsafe_store_fails_intended_rule(
 def test_store_that_syncs_passes_power_rule(store: type[Any], id_: str) -> None:
     result = run(store, id_)
     assert result.outcome is RuleOutcome.PASSED, result.detail
+
+
+def test_power_rule_tries_the_state_between_two_renames() -> None:
+    result = run(stores.MovesOldFileAway, "POWER-07")
+    assert result.outcome is RuleOutcome.FAILED, result.detail
+    assert "without rename(packed, log)" in result.detail
 
 
 @pytest.mark.parametrize(

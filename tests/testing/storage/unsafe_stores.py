@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import pickle
+import shutil
 import sqlite3
 import struct
 import zlib
@@ -39,8 +40,9 @@ def frame(delete: Ranges, rows: Rows) -> bytes:
 
 
 def append(path: Path, data: bytes, *, sync: bool) -> None:
-    with path.open("ab", buffering=0) as file:
+    with path.open("ab") as file:
         file.write(data)
+        file.flush()
         if sync:
             os.fsync(file.fileno())
 
@@ -257,6 +259,140 @@ class CompactsBeforeSync(Compacts):
         append(merged, content, sync=False)
         merged.rename(self.log)
         append(self.log, b"", sync=True)
+
+
+class KeepsBackup(Compacts):
+    """Correct. The kernel copies the files, as it does for `shutil.copyfile`."""
+
+    def replace_log(self, merged: Path, content: bytes) -> None:
+        shutil.copyfile(self.log, self.path / "backup")
+        (self.path / "draft").write_bytes(b"head" + content)
+        with (self.path / "draft").open("rb") as source, merged.open("wb") as target:
+            os.copy_file_range(source.fileno(), target.fileno(), len(content), 4)
+            if os.fstat(target.fileno()).st_size < len(content):
+                raise OSError(errno.ENOSPC, "short copy")
+            os.fsync(target.fileno())
+        merged.rename(self.log)
+
+
+class CompactsLate(Journal):
+    """Correct. It waits for much more garbage than the heavy workload leaves, and has `rewrite`."""
+
+    def write(self, batch: Batch[Any]) -> None:
+        super().write(batch)
+        if self.log.stat().st_size > 7 * MIB:
+            self.compact(frame((), list(self.rows.items())))
+
+    def rewrite(self) -> None:
+        CompactsLate.compact(self, frame((), list(self.rows.items())))
+
+    def compact(self, content: bytes) -> None:
+        (self.path / "merged").unlink(missing_ok=True)
+        self.install(content)
+
+    def install(self, content: bytes) -> None:
+        append(self.path / "merged", content, sync=True)
+        (self.path / "merged").rename(self.log)
+        sync_directory(self.path)
+
+
+class MovesOldFileAway(CompactsLate):
+    """ZODB's pack: the old file gets another name before the new file takes its place."""
+
+    def compact(self, content: bytes) -> None:
+        (self.path / "packed").unlink(missing_ok=True)
+        append(self.path / "packed", content, sync=True)
+        self.log.rename(self.path / "old")
+        (self.path / "packed").rename(self.log)
+        (self.path / "old").unlink()
+        sync_directory(self.path)
+
+
+class TripsOverItsDraft(CompactsLate):
+    """A compaction appends to whatever an interrupted one has left under the name of the new file."""
+
+    def compact(self, content: bytes) -> None:
+        self.install(content)
+
+
+class RewritesWithoutDirectorySync(CompactsLate):
+    """The commits after `rewrite` go to a file whose name is not durable."""
+
+    def rewrite(self) -> None:
+        (self.path / "merged").write_bytes(frame((), list(self.rows.items())))
+        append(self.path / "merged", b"", sync=True)
+        (self.path / "merged").rename(self.log)
+
+
+class InstallsPartialCopy(CompactsLate):
+    """The rename is in a `finally` block, so it also follows a copy that has failed."""
+
+    def compact(self, content: bytes) -> None:
+        (self.path / "merged").unlink(missing_ok=True)
+        try:
+            append(self.path / "merged", content, sync=True)
+        finally:
+            (self.path / "merged").rename(self.log)
+            sync_directory(self.path)
+
+
+class KeepsItsCache(Journal):
+    """It applies a batch in memory first, and loads its file only once, so it serves a batch that failed."""
+
+    def open(self) -> None:
+        if not self.rows:
+            super().open()
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        self.apply(delete, rows)
+        append(self.log, frame(delete, rows), sync=sync)
+
+    def close(self) -> None:
+        """Keep the rows."""
+
+
+class LeavesTornRecord(Journal):
+    """The replay stops at a torn record, which stays in the file. Later records follow it."""
+
+    def replay(self, path: Path) -> None:
+        copy = shutil.copyfile(path, self.path / "scratch")
+        super().replay(copy)
+
+
+class RepairsInPlace(Journal):
+    """Like an editor that saves a file, the recovery empties the log and writes its records again."""
+
+    def replay(self, path: Path) -> None:
+        content = path.read_bytes()
+        super().replay(path)
+        if (size := path.stat().st_size) < len(content):
+            path.write_bytes(content[:size])
+
+
+class StartsAfreshIfUnreadable(Journal):
+    """Any error of reading the log is taken to mean that there is none yet."""
+
+    def replay(self, path: Path) -> None:
+        try:
+            super().replay(path)
+        except OSError:
+            path.unlink()
+
+
+class SyncsWhileIdle(Journal):
+    """Correct. As on a timer, a varying number of syncs follow a commit. A failure stops the next commit."""
+
+    failure: OSError | None = None
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        if self.failure is not None:
+            raise self.failure
+        super().commit(delete, rows, sync=sync)
+        try:
+            for _ in range(1 + os.getpid() % 3):
+                append(self.log, b"", sync=True)
+        except OSError as error:
+            self.failure = error
 
 
 class SyncsOnlyWhenNew(Journal):

@@ -100,7 +100,9 @@ class Launcher:
         while True:
             try:
                 with using_keys(keys):
-                    store = open_storage(self._target(place, data_dir), peer=peer, data_dir=data_dir)
+                    store = open_storage(
+                        self._target(place, data_dir), peer=peer, data_dir=data_dir
+                    )
                     store.shared.fence()  # as a node does; a failure closes the store
                     return store
             except (StorageLocked, StorageUnavailable) as error:
