@@ -86,7 +86,7 @@ class Syscall(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The path of the descriptor on which the call works, or an empty string. A copy works on its target."""
+        """The path of the call's descriptor, or an empty string. For a copy, it is that of the target."""
         found = self.descriptors[self.name == "copy_file_range" :]
         return found[0].path if found else ""
 
