@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Any, cast
 from urllib.parse import urlsplit
 
+import msgspec
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -35,6 +36,7 @@ class RedisStore:
         self.url = urlsplit(url)
         self.name = self.url.path.strip("/")
         self.log_key, self.state_key = f"{self.name}:log", f"{self.name}:state"
+        self.pending_key = f"{self.name}:pending"
 
     def open(self) -> None:
         # No retries: after a lost reply, only mosaik can decide what to write next.
@@ -53,6 +55,8 @@ class RedisStore:
             raise StorageLocked(f"another client is connected as {self.name}")
         # A killed server comes back with its last write unsynced. The sync of this one covers it.
         self.db.incr(f"{self.name}:opened")
+        if pending := self.db.get(self.pending_key):
+            self._apply(*msgspec.msgpack.decode(pending))
 
     def state(self) -> bytes | None:
         state: bytes | None = self.db.get(self.state_key)
@@ -63,13 +67,23 @@ class RedisStore:
         return [(int.from_bytes(member[:8], "big"), member[8:]) for member in members]
 
     def write(self, batch: Batch[Any]) -> None:
+        # If a crash tears a transaction, Redis 7.0 keeps its first commands in the log and runs them at a
+        # later start. So one command stores the whole batch first, and `open` completes that batch.
+        parts = list(batch.delete), list(batch.entries), batch.state
+        self.db.set(self.pending_key, msgspec.msgpack.encode(parts))
+        self._apply(*parts)
+
+    def _apply(
+        self, delete: Iterable[tuple[int, int]], entries: Iterable[tuple[int, bytes]], state: bytes
+    ) -> None:
         with self.db.pipeline(transaction=True) as transaction:
-            for first, last in batch.delete:
+            for first, last in delete:
                 transaction.zremrangebylex(self.log_key, *_bounds(first, last))
-            for index, data in batch.entries:
+            for index, data in entries:
                 transaction.zremrangebylex(self.log_key, *_bounds(index, index))
                 transaction.zadd(self.log_key, {_prefix(index) + data: 0})
-            transaction.set(self.state_key, batch.state)
+            transaction.set(self.state_key, state)
+            transaction.delete(self.pending_key)
             transaction.execute()
 
     def close(self) -> None:

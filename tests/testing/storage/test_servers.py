@@ -46,7 +46,7 @@ def on_redis(settings: str) -> BackendUnderTest:
 @pytest.mark.slow
 def test_redis_that_syncs_every_write_passes_kill_and_power_rules() -> None:
     backend = on_redis(ALWAYS)
-    for rule in ("IDENT-01", "KILL-03", "KILL-04", "POWER-01", "POWER-02"):
+    for rule in ("IDENT-01", "KILL-03", "KILL-04", "POWER-01", "POWER-02", "POWER-06"):
         result = run(rule, backend)
         assert result.outcome is RuleOutcome.PASSED, result
 
