@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from mosaik.testing.storage import BackendUnderTest, RuleOutcome, RuleResult, rules, run_rule
-from mosaik.testing.storage.rulebook import kill, space
+from mosaik.testing.storage.rulebook import errors, kill, space
 from mosaik.testing.storage.worker.client import _servers, start_worker
 from tests.testing.storage import unsafe_stores as stores
 from tests.testing.storage.running import skip_without_strace
@@ -40,6 +40,7 @@ def test_unsafe_store_fails_intended_rule(
     store: type[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(space, "HANG_TIMEOUT", 0.5)  # The space will not come back.
+    monkeypatch.setattr(errors, "_BACKGROUND_TIMEOUT", 0.2)  # Nor will the store notice.
     id_, pattern = CAUGHT_BY[store]
     result = run(store, id_)
     assert result.outcome is RuleOutcome.FAILED, result.detail
@@ -58,6 +59,7 @@ def test_unsafe_store_fails_intended_rule(
         (stores.CompactsLate, "ERR-13"),
         (stores.Journal, "POWER-06"),
         (stores.Journal, "ERR-14"),
+        (stores.FlushesInBackground, "ERR-10"),
         (stores.SyncsWhileIdle, "ERR-01"),
         (stores.CreatesInPlace, "POWER-03"),
         (stores.SqliteWal, "POWER-01"),

@@ -37,6 +37,7 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
         r"write\(log\) failed .* but after further commits and a kill",
     ),
     stores.StartsAfreshIfUnreadable: ("ERR-14", r"read\(log\) failed with EIO .* expected step 13"),
+    stores.IgnoresBackgroundFailure: ("ERR-10", r"fsync\(table\) failed .* observed ack 9"),
     stores.SyncsOnlyWhenNew: ("POWER-01", r"step 9 was acknowledged after write\(log\) without"),
     stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
     stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),

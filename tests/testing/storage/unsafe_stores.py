@@ -395,6 +395,27 @@ class SyncsWhileIdle(Journal):
             self.failure = error
 
 
+class FlushesInBackground(Journal):
+    """Correct. As in RocksDB, a thread writes a second file, and its error stops only a later commit."""
+
+    failure: BaseException | None = None
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        if self.failure is not None:
+            raise self.failure
+        super().commit(delete, rows, sync=sync)
+        with ThreadPoolExecutor() as thread:
+            self.notice(thread.submit(append, self.path / "table", b"x", sync=True).exception())
+
+    def notice(self, failure: BaseException | None) -> None:
+        self.failure = failure
+
+
+class IgnoresBackgroundFailure(FlushesInBackground):
+    def notice(self, failure: BaseException | None) -> None:
+        del failure
+
+
 class SyncsOnlyWhenNew(Journal):
     """SQLite's `synchronous` lasts for one connection. Here it is set only for a store without data."""
 

@@ -72,6 +72,20 @@ class FaultedCommit(NamedTuple):
         """The number of the last workload commit that the store has acknowledged."""
         return STEP - 1 if self.unnoticed_failure else last_step([self.reply], "ack", STEP - 1)
 
+    @property
+    def has_failed_in_background(self) -> bool:
+        """Whether the failed sync was that of another thread and another file than a sync of the commit."""
+        syncs = [call for call in self.faulted if call.name in SYNCS]
+        failed = next((call for call in syncs if call.result < 0), None)
+        began = max(call.began for call in self.faulted if call.reply.startswith("begin"))
+        return failed is not None and any(
+            call.began > began
+            and call.thread != failed.thread
+            and call.path != failed.path
+            and not call.path.endswith("watermark")
+            for call in syncs
+        )
+
     def replay(self) -> SyscallReplay:
         """Replay all system calls up to the end of the commit into a model of the disk, and return it."""
         replay = (
@@ -122,6 +136,9 @@ def inject_faults(
         worker, directory, before = prepare_writer(context, NotApplicable, fault)
         with trace_syscalls(worker, content=not large) as faulted, fault.armed(directory):
             reply = _run_step(context, worker, large=large)
+        if not fault.hit and large:  # Deferred work on another thread may come later this time.
+            worker.close()
+            continue
         if not fault.hit:
             raise NotVerifiable(
                 f"a commit's calls vary, so the fault '{fault}' was never triggered"

@@ -3,6 +3,7 @@
 A store is poisoned if it raises `StoragePoisoned` for every read and write until it is reopened.
 """
 
+import time
 from contextlib import nullcontext, suppress
 from itertools import count
 from typing import Final
@@ -39,6 +40,8 @@ from mosaik.testing.storage.workload import Observation
 
 #: The limit on open files is raised one at a time, up to this, until the store opens.
 _MAX_DESCRIPTORS: Final = 64
+#: Seconds within which a store must notice that a sync has failed on a background thread.
+_BACKGROUND_TIMEOUT: Final = 10.0
 
 
 def _kill_and_expect(context: RuleContext, commit: FaultedCommit, minimum: int) -> None:
@@ -92,10 +95,25 @@ def sync_fails(context: RuleContext) -> None:
 @rule("ERR-10", Guarantee.SYNC_FAILURE_SAFE)
 def deferred_sync_fails(context: RuleContext) -> None:
     """A failed sync also stops all further acknowledgements, as in ERR-01, if it belongs to deferred work,
-    such as the checkpoint after a large commit.
+    such as the checkpoint after a large commit. If that work runs on a thread of its own, the store has 10
+    seconds to notice.
     """
     for commit in inject_faults(context, FAILING_SYNCS, "EIO", large=True):
-        _require_poisoned_commit(context, commit)
+        is_racing = commit.reply == f"ack {STEP}" and commit.has_failed_in_background
+        if is_racing and _becomes_poisoned(commit):
+            _kill_and_expect(context, commit, STEP)
+        else:
+            _require_poisoned_commit(context, commit)
+
+
+def _becomes_poisoned(commit: FaultedCommit) -> bool:
+    """Make further commits, and return True if the store refuses one with `StoragePoisoned` in time."""
+    deadline = time.monotonic() + _BACKGROUND_TIMEOUT
+    while (reply := commit.worker.request("fill", 1)).startswith("filled"):
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.05)  # Nothing signals that the other thread has handled its error.
+    return reply.startswith("refused StoragePoisoned")
 
 
 @rule("ERR-02", Guarantee.SYNC_FAILURE_SAFE)
