@@ -2,6 +2,7 @@
 
 import sqlite3
 from collections.abc import Iterable
+from pathlib import Path
 
 from mosaik.storage import Batch, Capability, Storage
 
@@ -13,7 +14,7 @@ class Journal(Storage):
     capabilities = frozenset(Capability)  # only if `mosaik storage check` verifies them all
 
     def __init__(self, path: str) -> None:
-        self.path = path  # mosaik keeps its lock and watermark beside it
+        self.path = Path(path).absolute()  # mosaik keeps its lock and watermark beside it
 
     def open(self) -> None:
         self.db = sqlite3.connect(self.path)

@@ -50,7 +50,7 @@ pytest.register_assert_rewrite(
 #: Conformance rules that enumerate crash states, failing calls or corrupt bytes. Each takes seconds per
 #: backend. The other rules of each family stay in ``make test``.
 SLOW_RULES: Final = frozenset(
-    {"BATCH-05", "LOG-05", "MODEL-01", "MODEL-02"}
+    {"BATCH-05", "LOG-05", "MODEL-01", "MODEL-02", "NODE-01"}
     | {"KILL-01", "KILL-03", "KILL-05", "POWER-04", "POWER-05", "POWER-06", "POWER-07", "CREATE-01"}
     | {"ERR-01", "ERR-02", "ERR-03", "ERR-04", "ERR-06", "ERR-09", "ERR-10", "ERR-11", "ERR-12"}
     | {"ERR-13", "ERR-14"}

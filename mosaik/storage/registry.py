@@ -198,7 +198,9 @@ def _absolute(data_dir: str | os.PathLike[str] | None) -> Path | None:
     return Path(data_dir).absolute() if data_dir is not None else None
 
 
-def instance_for(where: str, data_dir: Path | None) -> Storage[Any] | AsyncStorage[Any] | None:
+def instance_for(
+    where: str | StorageURL, data_dir: Path | None
+) -> Storage[Any] | AsyncStorage[Any] | None:
     """Construct the custom `Storage` that a URL names. Return None if it names another kind of backend."""
     plugin, url, options = _resolve_backend(where)
     return plugin.instance(url, options, data_dir) if isinstance(plugin, ClassPlugin) else None

@@ -289,4 +289,6 @@ def _lines(card: ReportCard) -> Generator[str]:
     elif not card.failed:
         yield "No declared guarantee has failed so far. Run all rules to verify them."
     if card.passed:
+        yield "The kit does not test what a store does on a timer, or after a call has stalled."
+        yield "Nor does it test larger sizes than its rules name, such as a log of gigabytes."
         yield "The store has passed."

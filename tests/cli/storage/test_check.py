@@ -187,6 +187,7 @@ def test_check_with_failed_rules_ends_with_a_pass_only_if_their_guarantee_is_not
     out = capsys.readouterr().out
     assert ("power-safe is not declared, so its failed rules need no action." in out) is has_passed
     assert out.endswith("The store has passed.\n") is has_passed
+    assert ("does not test what a store does on a timer" in out) is has_passed
 
 
 def test_check_prints_shared_reason_once(

@@ -78,6 +78,11 @@ def test_power_rule_tries_the_state_between_two_renames() -> None:
     assert "without rename(packed, log)" in result.detail
 
 
+def test_store_that_refuses_foreign_commands_passes_node_rule() -> None:
+    result = run(stores.ChecksCommands, "NODE-01")
+    assert result.outcome is RuleOutcome.PASSED, result.detail
+
+
 @pytest.mark.parametrize(
     ("store", "shape"),
     [

@@ -51,7 +51,7 @@ class Journal:
     durable = True
 
     def __init__(self, path: str) -> None:
-        self.path = Path(path)
+        self.path = Path(path).absolute()
         self.log = self.path / "log"
         self.rows: dict[int, Any] = {}
 
@@ -516,6 +516,96 @@ class CompressesAndNeverFrees(Journal):
 
     def load(self, value: Any) -> bytes:
         return zlib.decompress(value)
+
+
+class FollowsWorkingDirectory(Journal):
+    """Keeps a relative path, and creates its directory whenever that is missing."""
+
+    def __init__(self, path: str) -> None:
+        self.path = Path(path)
+        self.log = self.path / "log"
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        self.path.mkdir(exist_ok=True)
+        super().commit(delete, rows, sync=sync)
+
+
+class NamesStateByHash(Journal):
+    """Derives the key of the state record with `hash()`, which each interpreter seeds differently."""
+
+    key = -1 - abs(hash("state"))
+
+    def state(self) -> bytes | None:
+        return self.rows.get(self.key)
+
+    def write(self, batch: Batch[Any]) -> None:
+        self.commit(batch.delete, [(self.key, batch.state), *batch.entries])
+
+
+class LeaksDescriptors(Journal):
+    """Opens its directory to sync it after each commit, and never closes it."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        super().commit(delete, rows, sync=sync)
+        os.fsync(os.open(self.path, os.O_RDONLY))
+
+
+class CutsLongState(Journal):
+    """MySQL without strict mode: a `BLOB` column silently keeps only the first 65,535 bytes."""
+
+    def write(self, batch: Batch[Any]) -> None:
+        super().write(Batch(delete=batch.delete, entries=batch.entries, state=batch.state[:65_535]))
+
+
+class LimitsTransactions(Journal):
+    """Cloud Spanner: a transaction may change at most 80,000 rows."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        if sum(first <= i <= last for first, last in delete for i in self.rows) > 80_000:
+            raise ValueError("too many mutations")
+        super().commit(delete, rows, sync=sync)
+
+
+class LimitsExpansion(Journal):
+    """Compresses its values, and assumes that none has shrunk to less than a hundredth."""
+
+    def save(self, data: bytes) -> Any:
+        return zlib.compress(data, 1)
+
+    def load(self, value: Any) -> bytes:
+        return zlib.decompressobj().decompress(value, 100 * len(value))
+
+
+class MeasuresByTruncating(Journal):
+    """`size()` opens the log in the wrong mode."""
+
+    def size(self) -> int:
+        with self.log.open("wb") as file:
+            return file.seek(0, os.SEEK_END)
+
+
+class IndexesCommandsOnce(Journal):
+    """Keeps a unique index of `batch.commands()`, and never removes a command from it."""
+
+    def open(self) -> None:
+        super().open()
+        self.indexed: set[int] = set()
+
+    def write(self, batch: Batch[Any]) -> None:
+        for index, _ in batch.commands():
+            if index in self.indexed:
+                raise KeyError("duplicate command")
+            self.indexed.add(index)
+        super().write(batch)
+
+
+class ChecksCommands(Journal):
+    """Correct: it refuses every command but those of its own application, which are strings."""
+
+    def write(self, batch: Batch[Any]) -> None:
+        if not all(isinstance(command, str) for _, command in batch.commands()):
+            raise TypeError("not a command of this application")
+        super().write(batch)
 
 
 class CreatesInPlace(Journal):

@@ -15,8 +15,8 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Generator, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from threading import RLock
 from typing import Any, BinaryIO, Final
@@ -234,7 +234,7 @@ class WorkerProcess:
 
 
 class _ForkServerProcess:
-    def __init__(self) -> None:
+    def __init__(self, **environment: str) -> None:
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             self._process = subprocess.Popen(
@@ -246,6 +246,7 @@ class _ForkServerProcess:
                 # Pass on `sys.path`, so that workers can import whatever this process can.
                 env={
                     **os.environ,
+                    **environment,
                     "PYTHONDONTWRITEBYTECODE": "1",
                     "PYTHONPATH": os.pathsep.join(filter(None, sys.path)),
                 },
@@ -285,6 +286,17 @@ def start_worker(backend: BackendUnderTest) -> WorkerProcess:
             _servers[backend] = server
             finalize(backend, server.close)  # This also runs at interpreter exit.
         return server.fork(backend)
+
+
+@contextmanager
+def new_interpreter(backend: BackendUnderTest, hash_seed: int) -> Generator[WorkerProcess]:
+    """Start a worker that shares no interpreter with any other worker, and kill it after the block."""
+    require_linux()
+    with (
+        closing(_ForkServerProcess(PYTHONHASHSEED=str(hash_seed))) as server,
+        closing(server.fork(backend)) as worker,
+    ):
+        yield worker
 
 
 def _start_warm_server(backend: BackendUnderTest) -> _ForkServerProcess:
