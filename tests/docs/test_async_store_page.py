@@ -1,4 +1,4 @@
-"""The MongoDB plugin of "Write a log store" installs, passes the kit, and survives its failovers."""
+"""The asyncio stores of "Write a log store" serve a node, and the MongoDB plugin survives its failovers."""
 
 import os
 import shutil
@@ -8,7 +8,24 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT
+from mosaik.storage.adapter.plugin import class_url
+from mosaik.testing.storage import BackendUnderTest, RuleOutcome
+from tests.docs.pages import ROOT, STORE_PAGE, python_blocks
+from tests.platforms import needs_linux
+from tests.testing.storage.running import run
+
+
+@pytest.mark.slow
+@needs_linux("the kit's worker processes")
+def test_file_store_of_the_guide_passes_node_rule(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pytest.importorskip("aiofiles")
+    [code] = [block for block in python_blocks(STORE_PAGE) if "class FileStore" in block]
+    (tmp_path / "guide_store.py").write_text(code)
+    monkeypatch.setattr("sys.path", [str(tmp_path), *sys.path])
+    result = run("NODE-01", BackendUnderTest(class_url("guide_store:FileStore", "{dir}/store")))
+    assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
 @pytest.mark.slow

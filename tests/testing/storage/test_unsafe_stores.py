@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from mosaik.primitives.encryption import EncryptionKey
 from mosaik.testing.storage import BackendUnderTest, RuleOutcome, RuleResult, rules, run_rule
 from mosaik.testing.storage.rulebook import errors, kill, space
 from mosaik.testing.storage.worker.client import _servers, start_worker
@@ -80,6 +81,14 @@ def test_power_rule_tries_the_state_between_two_renames() -> None:
 
 def test_store_that_refuses_foreign_commands_passes_node_rule() -> None:
     result = run(stores.ChecksCommands, "NODE-01")
+    assert result.outcome is RuleOutcome.PASSED, result.detail
+
+
+def test_encrypted_store_passes_node_rule(tmp_path: Path) -> None:
+    subject = BackendUnderTest.for_class(stores.SqliteWal)
+    subject.encryption_key_file = str(tmp_path / "key")
+    EncryptionKey.generate().write_file(subject.encryption_key_file)
+    result = run_rule(next(each for each in rules() if each.id == "NODE-01"), subject)
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
