@@ -504,8 +504,10 @@ class Configured(Journal):
 
     def __init__(self, where: str, timeout: float = 1.0, *, token: str = "") -> None:
         self.made.append((where, timeout, token))
-        super().__init__(where if where.startswith("/") else ":memory:")
+        super().__init__(where)
         self.durable = where.startswith("/")
+        if not self.durable:
+            self.path = Path(":memory:")
         self.capabilities = frozenset(Capability if self.durable else ())
 
 
