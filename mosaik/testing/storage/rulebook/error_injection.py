@@ -181,14 +181,18 @@ def check_power_loss(
     """Simulate power failures at `points`, and check that the store keeps the commits up to `minimum`.
 
     Its logs must also keep the store ids that they had in `served`, since a new id means a new, empty log.
+    The store then commits again and is killed. Outside a thorough run, it does so only after the first state,
+    and after each torn write.
     """
     reopener = Reopener(context, commit.directory, context.seed, STEP)
     rng = random.Random(context.seed)
     states = [*extreme_states(points), *crash_states(points, rng)]
-    for crash in sample_states(states, _CRASH_STATES, rng):
+    for number, crash in enumerate(sample_states(states, _CRASH_STATES, rng)):
         observed = reopener.observe(crash.tree)
         when = f"after {commit.fault} and an open that gave {served}, {crash}"
         expect_step(observed, minimum, STEP, when)
         if observed.store_ids != served.store_ids:
             raise RuleViolation(f"{when}: the store ids changed, as if the logs were new")
+        if context.thorough or crash.torn or not number:
+            reopener.require_going_on(observed, when)
     reopener.close()
