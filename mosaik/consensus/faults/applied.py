@@ -29,8 +29,8 @@ def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) ->
     """Record whether a peer's log lacks the entry that this replica is known to have applied.
 
     Only the reply to this replica's own request proves that. Any other status may have been sent before the
-    peer received the entry. The record is kept after the peer disconnects, so that a peer that has already
-    stopped still counts.
+    peer received the entry. `join.tick` repeats the request, in case a status is lost. The record is kept
+    after the peer disconnects, so that a peer that has already stopped still counts.
     """
     state = core.applied
     if state.entry is None or not state.nonce:

@@ -11,7 +11,8 @@ replica helped to commit (`is_log_acceptable`). This state ends in one of three 
 * The logs of candidates prove that no majority can have stored the tail (`on_request_vote`). It was therefore
   never committed, and is discarded. This is the rule of protocol-aware recovery (Alagappan et al., FAST
   2018). Without it, two voters could never elect a leader if the one that is ahead tore its last write.
-* The replica is the only member, so no other replica depends on the entries (`on_start`).
+* The replica is the only member and the tail holds no configuration, so no other replica depends on the
+  entries (`on_start`).
 """
 
 from mosaik.consensus.effects import EventKind

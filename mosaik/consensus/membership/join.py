@@ -19,6 +19,8 @@ def tick(core: Core) -> None:
     """Choose a cluster, ask its leader to be added, or give up on an unreachable one."""
     if core.quarantined or core.state_loss.cluster_lost:
         return
+    if core.applied.nonce and core.applied.entry is not None:
+        _poll_peers(core)  # `faults.applied` waits to learn whether a peer has the lost entry.
     if core.is_uninitialized:
         if core.is_store_intact:
             _poll_peers(core)
@@ -62,7 +64,7 @@ def _poll_peers(core: Core) -> None:
     if core.now >= core.join.polled_at + core.parameters.bootstrap_timeout:
         core.join.polled_at = core.now
         for peer in core.peers:
-            core.send_to_peer(peer, core.status(nonce=ANY_STATUS))
+            core.send_to_peer(peer, core.status(nonce=core.applied.nonce or ANY_STATUS))
 
 
 def _visible_clusters(core: Core) -> dict[bytes, bool]:

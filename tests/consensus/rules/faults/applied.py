@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from msgspec import structs
 
-from mosaik.consensus import Consensus
+from mosaik.consensus import Consensus, step
 from mosaik.consensus.faults import applied
+from mosaik.consensus.membership import join
+from mosaik.consensus.messages import Status
+from mosaik.consensus.state.core import Core
 from mosaik.errors import ClusterLost
 from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.membership import Replica
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -37,6 +42,39 @@ def replicas_stop_if_all_have_lost_applied_entry() -> None:
         do(transcript, "submit 1 a", "deliver")
         lines = do(transcript, "reopen 1 lose=3", *between, "reopen 2 lose=3", "run 1")
         assert {"n1 stops with ClusterLost", "n2 stops with ClusterLost"} <= set(lines), lines
+
+
+@rule(
+    "a replica learns that an applied entry is lost from a peer that stops upon its first status",
+    bug("that status has no nonce", edits(step._on_bonded, "core.applied.nonce or ", "")),
+)
+def replica_stops_beside_peer_that_needs_no_confirmation() -> None:
+    """Like mosaik 0.15, n2 sends no request of its own, and takes any status as proof."""
+    current = applied.on_status
+
+    def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:
+        if core.me.peer[0] == 1:
+            current(core, sender, cluster_id, status)
+        elif status.first_corrupt:
+            core.applied.lacking.add(sender.peer)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(applied, "on_status", on_status)
+        transcript = group(1, 2)
+        do(transcript, "submit 1 a", "deliver")
+        lines = do(transcript, "reopen 1 lose=3", "reopen 2 lose=3", "run 5")
+    assert {"n1 stops with ClusterLost", "n2 stops with ClusterLost"} <= set(lines), lines
+
+
+@rule(
+    "a replica that has lost an applied entry asks its peers again if the statuses are lost",
+    bug("it asks only once", edits(join.tick, "if core.applied.nonce and", "if False and")),
+)
+def lost_statuses_do_not_hide_loss_of_applied_entry() -> None:
+    transcript = group(1, 2)
+    do(transcript, "submit 1 a", "deliver", "reopen 1 lose=3", "reopen 2 lose=3")
+    lines = do(transcript, "drop all", "run 10")
+    assert {"n1 stops with ClusterLost", "n2 stops with ClusterLost"} <= set(lines), lines
 
 
 @rule(

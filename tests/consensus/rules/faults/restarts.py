@@ -350,7 +350,10 @@ def held_messages_are_bounded() -> None:
 
 @rule(
     "a core that is rebuilt over existing bonds requests statuses, because peers send them only once",
-    bug("it waits for the peers", edits(step._on_bonded, "nonce=ANY_STATUS", "")),
+    bug(
+        "it waits for the peers",
+        edits(step._on_bonded, "nonce=core.applied.nonce or ANY_STATUS", ""),
+    ),
 )
 def rebuilt_core_requests_statuses() -> None:
     transcript = Transcript()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from mosaik.consensus import LAST_VOTER
 from mosaik.consensus.faults import sync_failure
-from mosaik.consensus.membership import leave
+from mosaik.consensus.membership import leave, reconfigure
 from mosaik.consensus.raft import leader, transfer
 from mosaik.errors import StoragePoisoned
 from tests.consensus.rules.helpers import core_of, do, group, matching, replicate, voters
@@ -172,8 +172,8 @@ def untrusted_learner_does_not_succeed_last_voter() -> None:
         "it judges by a configuration from before it joined",
         edits(
             sync_failure.require_trusted_voter,
-            "core.configuration.find(core.me) is None",
-            "not core.configuration.voters",
+            "configuration.find(core.me) is None:\n        return\n    if configuration.durable and",
+            "not configuration.voters:\n        return\n    if configuration.find(core.me) and",
         ),
     ),
 )
@@ -204,3 +204,74 @@ def untrusted_voter_missed_promotion_of_trusted_one() -> None:
     lines = do(transcript, "bond 1 2", "run 3", "bond all", "run 1")
     assert not matching(lines, "n2 stops"), lines
     assert voters(transcript, 2) == [1, 2, 3]
+
+
+@rule(
+    "the last trusted voter stops when its own write fails, although stopped voters had longer logs",
+    bug(
+        "it waits for the voters that have stopped",
+        edits(sync_failure._is_behind, "core.is_bonded(voter)", "True"),
+    ),
+)
+def last_trusted_follower_stops_after_failed_write() -> None:
+    transcript = with_untrusted(group(1, 2), 1, led_by=1)
+    lines = do(transcript, "submit 1 a", "deliver persist=1 1>2", "reopen 2 untrusted", "run 5")
+    assert {"n1 stops with StoragePoisoned", "n2 stops with StoragePoisoned"} <= set(lines), lines
+
+
+@rule(
+    "an untrusted learner of a durable group does not stop if it has missed a promotion",
+    bug(
+        "it judges by the configuration that it has",
+        edits(sync_failure.require_trusted_voter, "not core.is_voter", "False"),
+    ),
+)
+def untrusted_learner_missed_promotion_of_trusted_voter() -> None:
+    transcript = group(1, 2)
+    do(transcript, "node 4 observer", "bond all", "run 1")
+    with_untrusted(transcript, 1, 4, led_by=1)
+    do(transcript, "node 3", "bond all")
+    while len(voters(transcript, 1)) == 2:
+        do(transcript, "deliver", "tick 0.05")
+    do(transcript, "deliver persist=1 1>3 persist=3 3>1")
+    assert voters(transcript, 4) == [1, 2]
+    lines = do(transcript, "deliver 1>2", "reopen 2 untrusted", "deliver 2>4 1>4", "run 3")
+    assert not matching(lines, "n4 stops"), lines
+    assert voters(transcript, 4) == [1, 2, 3]
+
+
+@rule(
+    "an untrusted learner of a volatile group stops before its promotion could end all commits",
+    bug(
+        "it runs until it votes",
+        edits(sync_failure.require_trusted_voter, "configuration.durable and ", ""),
+    ),
+)
+def untrusted_learner_of_volatile_group_stops() -> None:
+    transcript = group(1, 2, 3, more="volatile")
+    do(transcript, "node 4", "bond all", "run 0.2")
+    lines = do(transcript, "reopen 4 untrusted", "run 4")
+    assert "n4 stops with StoragePoisoned" in lines, lines
+    assert voters(transcript, 1) == [1, 2, 3]
+    assert commits(transcript, 1)
+
+
+@rule(
+    "a move between zones that had to keep the last trusted voter does not remove it later",
+    bug(
+        "the removal waits in the queue",
+        edits(reconfigure._move_vote, "elif leader.keeps", "elif True or leader.keeps"),
+    ),
+)
+def move_queues_no_removal_of_last_trusted_voter() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 expect=3 @a", "node 2 @b", "node 3 @a", "bond all", "run 2")
+    with_untrusted(transcript, 1, 2, led_by=1)
+    do(transcript, "node 4 @c", "reopen 4 untrusted", "bond all", "run 12")
+    assert voters(transcript, 1) == [1, 2, 3, 4]
+    # Without n2, no move can spread the votes. The trusted n5 would allow the removal of n3.
+    do(transcript, "leave 2", "run 1", "node 5 @a", "bond all")
+    for _ in range(50):
+        do(transcript, "run 0.1")
+        assert 3 in voters(transcript, 1)
+    assert 5 in voters(transcript, 1)
