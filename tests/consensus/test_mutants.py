@@ -8,11 +8,19 @@ from tests.consensus.mutants import MUTANTS, Mutant
 from tests.simulation.core import Property, Simulation, Violation
 
 
+def run(mutant: Mutant, simulation: Simulation) -> None:
+    """Run the faults, and the recovery only if it is needed to detect the mutant."""
+    if Property.LIVENESS in mutant.finds:
+        simulation.run()
+    else:
+        simulation.run_fault_phase()
+
+
 def first_violation(mutant: Mutant) -> tuple[int, Violation] | None:
     """Return the first seed that violates a property, with the violation."""
-    for seed in range(mutant.seeds):
+    for seed in range(mutant.first_seed, mutant.first_seed + mutant.seeds):
         try:
-            Simulation(seed, mutant.scenario, ignored=mutant.ignoring).run_fault_phase()
+            run(mutant, Simulation(seed, mutant.scenario, ignored=mutant.ignoring))
         except Violation as violation:
             return seed, violation
     return None
@@ -28,13 +36,11 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
     seed, violation = exposed
     assert violation.property in mutant.finds, str(violation)
     # The correct core must pass the same seed.
-    Simulation(seed, mutant.scenario).run_fault_phase()
+    run(mutant, Simulation(seed, mutant.scenario))
 
 
-#: These need the recovery phase (`test_simulation`), or state machines, snapshot files and clients
-#: (`tests/simulation/selftest`).
+#: These need state machines, snapshot files and clients (`tests/simulation/selftest`).
 ELSEWHERE = {
-    Property.LIVENESS,
     Property.LINEARIZABLE,
     Property.WEAK_READ,
     Property.MACHINES_EQUAL,

@@ -9,7 +9,7 @@ import pytest
 from mosaik.consensus import step
 from mosaik.consensus.effects import Accepted
 from mosaik.consensus.inputs import Submit
-from mosaik.consensus.membership import bootstrap, durability, incarnation, merge
+from mosaik.consensus.membership import bootstrap, durability, incarnation, merge, reconfigure
 from mosaik.consensus.messages import (
     BootstrapReply,
     BootstrapRequest,
@@ -26,11 +26,13 @@ from tests.consensus.mutants.mutant import mutant, nothing
 from tests.consensus.mutants.scenarios import (
     BOOTSTRAP,
     CHURN,
+    GROWTH,
     MERGE,
     MERGE_UNDER_LOAD,
     OVERLAP,
     THREE,
 )
+from tests.planting import returns
 from tests.simulation.checks.store import PlainStore
 from tests.simulation.core import NodePlan, Property
 from tests.simulation.core.faults import Faults
@@ -278,3 +280,13 @@ def replicas_of_both_kinds_bootstrap_together(patch: pytest.MonkeyPatch) -> None
         return candidates
 
     patch.setattr(durability, "initial_voters", initial_voters)
+
+
+@mutant(Property.SAFE_REMOVAL, scenario=GROWTH, first_seed=7)
+def a_voter_is_removed_without_a_quorum_of_the_others(patch: pytest.MonkeyPatch) -> None:
+    returns(reconfigure.has_quorum_without, True).plant(patch)
+
+
+@mutant(Property.LIVENESS, scenario=GROWTH)
+def no_learner_is_promoted_while_there_is_room(patch: pytest.MonkeyPatch) -> None:
+    returns(reconfigure.next_voter, None).plant(patch)

@@ -21,12 +21,14 @@ class Mutant(Bug):
         seeds: The maximum number of seeds to try.
         ignoring: Properties that would catch the bug early. They are disabled to show its
             consequences.
+        first_seed: The seed to try first. It records one that is known to detect a rare bug.
     """
 
     finds: frozenset[Property]
     scenario: Scenario = CHURN
     seeds: int = 100
     ignoring: frozenset[Property] = frozenset()
+    first_seed: int = 0
 
 
 def mutant(
@@ -34,14 +36,14 @@ def mutant(
     scenario: Scenario = CHURN,
     seeds: int = 100,
     ignoring: Sequence[Property] = (),
+    first_seed: int = 0,
 ) -> Callable[[Plant], Plant]:
     """Register a mutant under the name of the decorated function."""
 
     def decorate(plant: Plant) -> Plant:
         patches = Patches(plant)
-        register(
-            Mutant(patches.name, (patches,), frozenset(finds), scenario, seeds, frozenset(ignoring))
-        )
+        found, ignored = frozenset(finds), frozenset(ignoring)
+        register(Mutant(patches.name, (patches,), found, scenario, seeds, ignored, first_seed))
         return plant
 
     return decorate

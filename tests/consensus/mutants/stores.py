@@ -8,7 +8,7 @@ from mosaik.consensus.faults import applied, sync_failure
 from mosaik.consensus.raft import leader
 from tests.consensus.mutants.mutant import mutant
 from tests.consensus.mutants.scenarios import LOST_ENTRIES, RESTORED, UNTRUSTED
-from tests.planting import edits, returns
+from tests.planting import edits, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []
@@ -31,6 +31,21 @@ def a_replica_stops_before_it_has_asked_for_a_lost_entry(patch: pytest.MonkeyPat
     edits(
         applied.require_holder, "state.lacking >= state.members | core.peers.keys()", "True"
     ).plant(patch)
+
+
+@mutant(Property.SAFE_REMOVAL, scenario=UNTRUSTED, first_seed=6)
+def the_last_trusted_voter_is_removed(patch: pytest.MonkeyPatch) -> None:
+    returns(leader.keeps_trusted_voter, True).plant(patch)
+
+
+@mutant(Property.LIVENESS, scenario=UNTRUSTED, first_seed=5)
+def untrusted_voters_never_stop(patch: pytest.MonkeyPatch) -> None:
+    skips(sync_failure.require_trusted_voter).plant(patch)
+
+
+@mutant(Property.LIVENESS, scenario=LOST_ENTRIES, first_seed=1)
+def a_replica_waits_for_an_entry_that_no_member_has(patch: pytest.MonkeyPatch) -> None:
+    skips(applied.require_holder).plant(patch)
 
 
 @mutant(Property.RESTORED_WAITS, scenario=RESTORED)

@@ -50,6 +50,7 @@ class Property(StrEnum):
     LATEST_CONFIGURATION = "Latest Configuration Is in Force"
     RESTORED_WAITS = "Restored Cluster Waits for Its Members"
     ONE_CHANGE = "One Change at a Time"
+    SAFE_REMOVAL = "Removal Leaves a Working Quorum"
     DURABLE_VOTERS = "Only Durable Replicas Vote in a Durable Group"
     BOOTSTRAP_FIRST = "Bootstrap Commits before Commands and Changes"
     ABANDON_IS_FINAL = "Only No-Ops Follow Abandon"

@@ -13,6 +13,7 @@ from mosaik.primitives.hard_state import LogId
 from tests.simulation.checks import MonitoredNode, PlainStore
 from tests.simulation.checks.ledger import ClusterLedger
 from tests.simulation.checks.snapshot import expected_metadata
+from tests.simulation.core.contacts import Contacts
 
 __all__ = ["SimNode"]
 
@@ -27,6 +28,7 @@ class SimNode(MonitoredNode):
         left: Whether it has left the group permanently, or has stopped with an error.
         applied: The last index that the process applied before it last reopened its store, or 0.
         holders: The nodes whose stores have had that entry ever since.
+        contacts: What its core has heard from the other replicas.
         clock_rate: The speed of its monotonic clock.
     """
 
@@ -39,6 +41,7 @@ class SimNode(MonitoredNode):
         self.left = False
         self.applied = 0
         self.holders: list[SimNode] = []
+        self.contacts = Contacts()
         self.queued: list[Input] = []
         self.wake_at = float("inf")
         self.deadline = float("inf")
@@ -62,6 +65,7 @@ class SimNode(MonitoredNode):
     def start(self, now: float, rng: random.Random, cluster: ClusterLedger | None = None) -> None:
         """Start a core on the current disk contents. It needs its `cluster` if it has applied entries."""
         self.generation += 1
+        self.contacts = Contacts()
         keep = rng.choice((0, 1, 8, 1000))
         recovered = self.store.recovered(self.peer, keep)
         if cluster is not None:
@@ -90,4 +94,5 @@ class SimNode(MonitoredNode):
     def step(self, inputs: Sequence[Input], now: float) -> Effects:
         """Step the core."""
         assert self.core is not None
+        self.contacts.record(inputs, self.clock(now))
         return self.core.step(inputs, self.clock(now), int(now * 1000) + self.clock_ms)

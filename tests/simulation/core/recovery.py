@@ -3,11 +3,12 @@
 Theory of operation
 -------------------
 All faults end and every node runs. Within a bounded virtual time, each cluster must have a leader
-that commits a new command, identical logs, and all its nodes as members. Then every request must
-get its result. In some scenarios, a bare majority must first commit and answer on its own, while
-the other nodes stay down or cut off.
+that commits a new command, identical logs, all its nodes as members, and no learner that should
+vote. Then every request must get its result. In some scenarios, a bare majority must first commit
+and answer on its own, while the other nodes stay down or cut off.
 
-A standstill is excused only for one of these reasons. The run counts the reason.
+A standstill is excused only for one of these reasons, and only once every replica that must stop
+has stopped (`stops.must_stop`). The run counts the reason.
 
 - The committed configuration, or a later one, cannot commit (`stops.why_stalled`). The remaining
   nodes must not bootstrap a rival cluster.
@@ -24,10 +25,10 @@ from typing import TYPE_CHECKING
 
 from mosaik.consensus import Input, Leave
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.membership import Role
+from mosaik.primitives.membership import Configuration, Role
 from tests.simulation.checks.violation import Property
 from tests.simulation.core.node import SimNode
-from tests.simulation.core.stops import has_trusted_voter, why_stalled
+from tests.simulation.core.stops import has_trusted_voter, must_stop, why_stalled
 from tests.simulation.seeds import EXCUSED
 
 if TYPE_CHECKING:
@@ -174,6 +175,8 @@ class Recovery:
         members = self._members()
         if not members:
             return "no node is running"
+        if overdue := self._overdue_stops():
+            return f"{' '.join(node.name for node in overdue)} should have stopped"
         cluster_ids = [cluster_id for cluster_id in members if cluster_id]
         if b"" in members:
             names = " ".join(node.name for node in members[b""])
@@ -187,6 +190,10 @@ class Recovery:
             if reason:
                 return reason
         return ""
+
+    def _overdue_stops(self) -> list[SimNode]:
+        ledger, nodes = self.simulation.ledger, list(self.simulation.nodes.values())
+        return [node for node in nodes if node.up and must_stop(ledger, node, nodes)]
 
     def _has_too_few_nodes(self, nodes: list[SimNode]) -> bool:
         initial_voters = [node for node in nodes if not node.parameters.observer]
@@ -223,12 +230,40 @@ class Recovery:
                 return f"{node.name} is not a member of {ledger.name}"
             if node.log.last.checksum != leader.log.last.checksum:
                 return f"{node.name} and {leader.name} differ at the same index"
+        if learners := self._overdue_promotions(view.configuration, nodes):
+            return f"{ledger.name} has room for a voter, but does not promote {learners[0].name}"
         return ""
+
+    def _overdue_promotions(
+        self, configuration: Configuration, nodes: list[SimNode]
+    ) -> list[SimNode]:
+        """Return the learners that could vote, if there is room for one.
+
+        A promotion may wait while a voter is absent or a removal is pending, and zones may leave a place
+        empty.
+        """
+        simulation, voters = self.simulation, set(configuration.voters)
+        if (
+            len(voters) >= simulation.scenario.max_voters
+            or not voters <= {node.replica for node in nodes}
+            or any(isinstance(item, Leave) for _, item in simulation.workload.unanswered())
+            or any(node.parameters.zone for node in nodes)
+        ):
+            return []
+        return [
+            node
+            for node in nodes
+            if node.replica not in voters
+            and not node.parameters.observer
+            and not (node.parameters.volatile and configuration.durable)
+        ]
 
     # -- excuses -----------------------------------------------------------------------------------
 
     def _excuse(self) -> str:
         """Return why the group cannot recover. Each cluster without an excuse must have recovered."""
+        if self._overdue_stops():
+            return ""
         members = self._members()
         uninitialized = members.pop(b"", [])
         if not members:

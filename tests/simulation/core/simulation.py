@@ -268,6 +268,8 @@ class Simulation:
         if effects.reset_machine:
             node.applied = 0
         view = monitor.after_step(self.ledger, node, effects, before)
+        if view.is_leader and view.configuration is not before.configuration:
+            self._check_removal(node, before, view)
         self.trace_event(
             f"{node.name} {view.role} t{view.term} i{view.last_index} c{view.commit_index} "
             f"#{node.log.last.checksum:08x} {len(effects.send)}"
@@ -279,6 +281,15 @@ class Simulation:
         self._perform(node, effects)
         if node.commit > committed:
             self.workload.on_commit(node)
+
+    def _check_removal(self, leader: SimNode, before: View, view: View) -> None:
+        """Check the new configuration of a leader, if that leader has removed a voter."""
+        assert leader.core is not None
+        core = leader.core._core
+        is_own = leader.log.term_at(core.config_index) == view.term
+        if is_own and set(view.configuration.voters) < set(before.configuration.voters):
+            since = leader.clock(self.now) - core.parameters.election_timeout
+            leader.contacts.check_removal(self.ledger, leader, view.configuration, since)
 
     def _perform(self, node: SimNode, effects: Effects) -> None:
         if effects.write is not None:

@@ -1,6 +1,7 @@
-"""When a replica may stop, and when a cluster may stand still.
+"""When a replica may stop, when it must, and when a cluster may stand still.
 
-Both are judged by what is really committed and stored, and never by what a replica believes.
+A stop and a standstill are judged by what is really committed and stored, and never by what a replica
+believes. A replica must stop only if it has been told the reason, or can ask a running node for it.
 """
 
 from __future__ import annotations
@@ -11,10 +12,11 @@ from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Configuration, Role, configuration_codec
 from tests.simulation.checks.ledger import ClusterLedger, Ledger
+from tests.simulation.checks.snapshot import expected_metadata
 from tests.simulation.checks.violation import Property
 from tests.simulation.core.node import SimNode
 
-__all__ = ["check_stop", "has_trusted_voter", "update_holders", "why_stalled"]
+__all__ = ["check_stop", "has_trusted_voter", "must_stop", "update_holders", "why_stalled"]
 
 
 def _configurations_in_force(
@@ -85,6 +87,37 @@ def check_stop(
         members = (each for each in node.holders if cluster.configuration.find(each.replica))
         is_true = not any(_has_applied_entry(ledger, each, node) for each in members)
     ledger.require(is_true, Property.JUSTIFIED_STOP, f"{node.name} stops, wrongly: {error}")
+
+
+def must_stop(ledger: Ledger, node: SimNode, nodes: Sequence[SimNode]) -> bool:
+    """Return whether a running node has to stop, given that all running nodes are connected."""
+    running = [each for each in nodes if each.up]
+    return _lacks_trusted_voter(node, running) or _is_applied_entry_gone(ledger, node, running)
+
+
+def _lacks_trusted_voter(node: SimNode, running: Sequence[SimNode]) -> bool:
+    """Return whether a node is a voter, all voters are untrusted, and none that runs has a longer log."""
+    assert node.core is not None
+    voters = node.core.view.configuration.voters
+    if node.store.is_trusted or node.has_suspect_tail or node.replica not in voters:
+        return False
+    present = [each for each in running if each.replica in voters]
+    gone = set(voters) - {each.replica for each in present}
+    return gone <= node.contacts.reported_untrusted and not any(
+        each.store.is_trusted or node.log.last_cursor.is_behind(each.log.last_cursor)
+        for each in present
+    )
+
+
+def _is_applied_entry_gone(ledger: Ledger, node: SimNode, running: Sequence[SimNode]) -> bool:
+    """Return whether a node has lost an applied entry, all members run, and no running node has it."""
+    if node.applied <= node.log.last_index:
+        return False
+    metadata = expected_metadata(ledger.cluster(node.cluster_id), node.applied)
+    members = {member.replica.peer for member in metadata.configs[-1][1].members}
+    return members <= {each.peer for each in running} and not any(
+        _has_applied_entry(ledger, each, node) for each in running
+    )
 
 
 def why_stalled(
