@@ -11,6 +11,7 @@ from collections.abc import Collection, Sequence
 from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Configuration, Role, configuration_codec
+from mosaik.primitives.position import Cursor
 from tests.simulation.checks.ledger import ClusterLedger, Ledger
 from tests.simulation.checks.snapshot import expected_metadata
 from tests.simulation.checks.violation import Property
@@ -104,9 +105,15 @@ def _lacks_trusted_voter(node: SimNode, running: Sequence[SimNode]) -> bool:
     present = [each for each in running if each.replica in voters]
     gone = set(voters) - {each.replica for each in present}
     return gone <= node.contacts.reported_untrusted and not any(
-        each.store.is_trusted or node.log.last_cursor.is_behind(each.log.last_cursor)
+        each.store.is_trusted or node.log.last_cursor.is_behind(_end_of_log(each))
         for each in present
     )
+
+
+def _end_of_log(node: SimNode) -> Cursor:
+    """Return the end of a log, including a suspect tail, which may hold the promotion of a trusted voter."""
+    assert node.core is not None
+    return node.core._core.status().last if node.has_suspect_tail else node.log.last_cursor
 
 
 def _is_applied_entry_gone(ledger: Ledger, node: SimNode, running: Sequence[SimNode]) -> bool:
