@@ -85,10 +85,13 @@ async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(
             assert (await operator.status(second.address)).activity.counters.snapshot_bytes_received
         assert "not the expected file" not in log_of(second)
 
+        def has_more_tokens_than(count: int) -> bool:
+            return len(tokens()) > count
+
         # A new cluster of both releases, once with each of them as the proposer.
         for proposer, others in (previous, ROOT), (ROOT, previous):
             await cluster.kill()
-            has_more = partial(lambda earlier: len(tokens()) > earlier, len(tokens()))
+            earlier = len(tokens())
             await start([(first, proposer), (second, others), (last, others)])
-            await until(has_more, TIMEOUT)
+            await until(partial(has_more_tokens_than, earlier), TIMEOUT)
         assert tokens() == sorted({*tokens()})

@@ -322,7 +322,7 @@ async def test_node_makes_every_call_on_one_thread_even_if_the_store_sets_any_th
     def recording(name: str) -> Any:
         def method(self: object, *arguments: object) -> object:
             calls.add((name, threading.current_thread()))
-            return getattr(base, name, lambda _: 0)(self, *arguments)
+            return 0 if name == "size" else getattr(base, name)(self, *arguments)
 
         return method
 
@@ -330,7 +330,8 @@ async def test_node_makes_every_call_on_one_thread_even_if_the_store_sets_any_th
     store = type("Threaded", (base,), {"any_thread": True, **methods})(str(tmp_path / "log"))
     member = await members.start(storage=store)
     await member.group.execute(Counter.Increment(1))
-    replica_of(member.group).opened.store.size()
+    opened: Any = replica_of(member.group).opened
+    opened.store.size()
     await member.stop()
     assert {name for name, _ in calls} == {*methods}
     assert len({thread for _, thread in calls}) == 1

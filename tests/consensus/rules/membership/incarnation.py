@@ -211,7 +211,8 @@ def reset_refuses_read_of_same_step() -> None:
     transcript = group(1, 2, 3, ignored=PRETENDED)
     do(transcript, "read 2", "deliver 2>1")
     first = core_of(transcript, 1)
-    bodies = (*in_flight(transcript, 1, 2, ReadIndexReply), AbandonedNotice(first.cluster_id, b""))
+    [reply] = in_flight(transcript, 1, 2, ReadIndexReply)
+    bodies: list[ReadIndexReply | AbandonedNotice] = [reply, AbandonedNotice(first.cluster_id, b"")]
     inputs = [Received(Envelope(first.cluster_id, first.me, Target(b"", 0), it)) for it in bodies]
     answers = [line for line in feed(transcript, 2, *inputs) if "answers" in line]
     assert ["the cluster has ended" in each for each in answers] == [True]
