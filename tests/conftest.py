@@ -51,7 +51,17 @@ pytest.register_assert_rewrite(
 #: backend. The other rules of each family stay in ``make test``.
 SLOW_RULES: Final = frozenset(
     {"BATCH-05", "LOG-05", "MODEL-01", "MODEL-02", "NODE-01"}
-    | {"KILL-01", "KILL-03", "KILL-05", "POWER-04", "POWER-05", "POWER-06", "POWER-07", "CREATE-01"}
+    | {
+        "KILL-01",
+        "KILL-03",
+        "KILL-05",
+        "KILL-06",
+        "POWER-04",
+        "POWER-05",
+        "POWER-06",
+        "POWER-07",
+        "CREATE-01",
+    }
     | {"ERR-01", "ERR-02", "ERR-03", "ERR-04", "ERR-06", "ERR-09", "ERR-10", "ERR-11", "ERR-12"}
     | {"ERR-13", "ERR-14"}
     | {"CORR-01", "CORR-02", "CORR-05", "CORR-06"}

@@ -11,7 +11,9 @@ from mosaik.testing.storage.harness.strace import require_strace
 
 def skip_without_strace(id_: str) -> None:
     """Skip the test if the rule needs strace and strace is unavailable."""
-    if id_.startswith(("POWER", "CREATE", "BATCH-05", "ERR-0", "ERR-1", "KILL-03", "KILL-05")):
+    if id_.startswith(
+        ("POWER", "CREATE", "BATCH-05", "ERR-0", "ERR-1", "KILL-03", "KILL-05", "KILL-06")
+    ):
         try:
             require_strace()
         except NotVerifiable as reason:

@@ -18,6 +18,7 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
         "POWER-05",
         r"step 2 was acknowledged, but .*\n.* file {dir}/store/log$",
     ),
+    stores.DeletesManyRowsFirst: ("KILL-06", r"during a commit that deletes and writes 26,000"),
     stores.SplitsLargeDeletes: ("POWER-05", r"step 8 was acknowledged, but observed"),
     stores.TrustsBothEnds: ("POWER-04", r"with write\(log\) torn: .* died with SIGABRT"),
     stores.RotatesByRename: ("POWER-05", r"rename\(next, log\+\).*\n.* directory {dir}/store$"),

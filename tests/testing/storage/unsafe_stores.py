@@ -164,6 +164,28 @@ class SplitsLargeDeletes(Journal):
         super().commit(delete, rows, sync=sync)
 
 
+class DeletesManyRowsFirst(Journal):
+    """A deletion of many rows is committed by itself, to keep each transaction small."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        if sum(any(a <= i <= b for a, b in delete) for i in self.rows) > 20_000:
+            super().commit(delete, ())
+        super().commit(delete, rows, sync=sync)
+
+
+class PublishesByLink(Journal):
+    """Correct: each commit is a file of its own, which is synced and then gets its name by a hard link."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        draft, number = self.path / "draft", len([*self.path.glob("log*")])
+        draft.unlink(missing_ok=True)
+        append(draft, frame(delete, rows), sync=sync)
+        os.link(draft, self.path / f"log{number:09}")
+        draft.unlink()
+        sync_directory(self.path)
+        self.apply(delete, rows)
+
+
 class TearsOneShape(Journal):
     """libsql: only some statements open a transaction. Here one shape of batch gets none."""
 
