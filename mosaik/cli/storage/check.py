@@ -281,6 +281,13 @@ def _lines(card: ReportCard) -> Generator[str]:
             is_required = guarantee in {Guarantee.FUNCTIONAL, Guarantee.KILL_SAFE}
             otherwise = "use another database" if is_required else "do not declare that capability"
             yield f"{guarantee} has failed. Fix the store or its settings, or {otherwise}."
+    is_unsynced = any(
+        it.rule == "POWER-01" and it.outcome is RuleOutcome.FAILED for it in card.results
+    )
+    if is_unsynced and card.verdicts[Guarantee.POWER_SAFE] is GuaranteeVerdict.FAILED:
+        # The other rules that fail for this reason describe only its consequences.
+        yield "Start with POWER-01: write() returns before its data is synced."
+        yield "A power failure can therefore lose acknowledged commands."
     if card.failed:
         yield "To repeat one rule, pass its id to --only."
     if not card.not_run:

@@ -179,7 +179,7 @@ def test_check_with_failed_rules_ends_with_a_pass_only_if_their_guarantee_is_not
     has_passed: bool,
 ) -> None:
     def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
-        outcome = RuleOutcome.FAILED if rule.id == "POWER-02" else RuleOutcome.PASSED
+        outcome = RuleOutcome.FAILED if rule.id == "POWER-01" else RuleOutcome.PASSED
         return RuleResult(rule.id, "", rule.guarantee, outcome)
 
     monkeypatch.setattr(report_card, "run_rule", run_rule)
@@ -188,6 +188,7 @@ def test_check_with_failed_rules_ends_with_a_pass_only_if_their_guarantee_is_not
     assert ("power-safe is not declared, so its failed rules need no action." in out) is has_passed
     assert out.endswith("The store has passed.\n") is has_passed
     assert ("does not test what a store does on a timer" in out) is has_passed
+    assert ("Start with POWER-01: write() returns before its data" in out) is not has_passed
 
 
 def test_check_prints_shared_reason_once(
