@@ -1,5 +1,5 @@
 #!/bin/sh
-# Redis 7.0.15 (Debian 12's redis-server).
+# Redis 7.0.15 (Debian 12's redis-tools; needs the libraries that it depends on).
 #
 # If the append-only file ends in the middle of a command of a transaction, Redis cuts off only that command.
 # The MULTI and the earlier commands stay in the file. That start does not run them, but the EXEC of the next
@@ -13,6 +13,11 @@ expected=$(sed -n 's/^#   //p' "$0")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
+apt-get download -qq 'redis-tools=5:7.0.15-*' 2>/dev/null
+dpkg-deb -x redis-tools_*.deb package
+# Debian's redis-server is a link to this program, which acts by the name that it is called with.
+ln -s redis-check-rdb package/usr/bin/redis-server
+PATH=$work/package/usr/bin:$PATH
 start() {
     timeout 30 redis-server --port 0 --unixsocket "$work/socket" --dir . --save '' \
         --appendonly yes --appendfsync always >> log &
