@@ -1,70 +1,100 @@
-"""How many of this node's commands may be in flight: as many as the group gets through in `HORIZON`.
+"""How many commands a sender may have in flight: as many as the group gets through in `HORIZON` seconds.
 
-Whatever is in flight delays every later command and every strong query. So it is bounded in time. Each
-finished batch gives two upper bounds of the time that a command costs, and the lower one counts:
+Theory of operation
+-------------------
+Whatever is in flight delays every later command and every strong query, so it is bounded in time. The sender
+learns what a command costs from each batch that has finished, without any message.
 
-* the time from sending the batch until it was applied, divided by the commands that were then in flight;
-* the batch's *spread*, divided by its own commands. That is the time between the first and the last reply of
-  the leader, plus that between its first and its last applied command.
+A batch's *spread* is the time between the first and the last reply of the leader, plus the time between its
+first and its last result. The group works on the batch during that time. A distant member, a slow disk and
+another sender's flood delay the batch as a whole, and so do not lengthen its spread.
 
-A slow link, a slow disk or another member's flood lengthens only the first. So they do not close the window,
-and each member can claim the same time without any message.
+**The window grows** to what an upper bound of the cost allows. There are two such bounds: the batch's spread
+divided by its own commands, and its latency divided by all commands that were in flight. The first one lets
+each of several flooding senders claim the same time.
+
+**The window shrinks** only on evidence that commands are slow: a long spread, or a long time per log entry
+since the previous batch. Two batches in a row must show that, because a pause of the disk or of the process
+lengthens the times of only one batch.
+
+**A long round trip** needs more than `HORIZON` in flight, or else the group would be idle for most of it.
 """
 
 import time
 from math import inf
 from typing import Final
 
-#: The seconds of work that may be in flight, besides the shortest latency that a batch has had.
+#: The seconds of work that may be in flight.
 HORIZON: Final = 0.2
 #: The most commands in flight. The leader may receive and decode all of them in one turn of its event loop.
 MAX_INFLIGHT_COMMANDS: Final = 4 * 1024
-#: The limit while the cost is unknown, and the seconds for which a measurement counts.
+#: The fewest. A batch of one command has no spread.
+MIN_INFLIGHT_COMMANDS: Final = 2
+#: The limit while the cost is unknown, and the seconds for which a measurement allows a higher one.
 _INITIAL: Final = 128
 _VALID_FOR: Final = 2.0
-#: Shorter times cannot be measured: a `Machine` replies once per slice. It limits the growth in one round trip.
+#: Shorter times cannot be measured, because the leader of a `Machine` replies once per slice of this length.
 _RESOLUTION: Final = 0.02
+#: The round trips of work that may be in flight, if that is more than `HORIZON`.
+_ROUND_TRIPS: Final = 1.5
 
 
 class Timing:
-    """The times of a batch of ``count`` commands, with which ``in_flight`` commands were unapplied."""
+    """The times of a batch of ``count`` commands, which is sent now, behind ``ahead`` unfinished commands."""
 
     __slots__ = ("_advanced_at", "count", "in_flight", "sent_at", "spread")
 
-    def __init__(self, count: int, in_flight: int) -> None:
-        self.count, self.in_flight = count, in_flight
+    def __init__(self, count: int, ahead: int) -> None:
+        self.count, self.in_flight = count, ahead + count
         self.sent_at, self.spread, self._advanced_at = time.monotonic(), 0.0, inf
 
     def advance(self, *, is_last: bool) -> None:
-        """Note that a part of the batch was accepted, or applied."""
+        """Note that a part of the batch was accepted, or that a part has its results."""
         now = time.monotonic()
-        self.spread += max(now - self._advanced_at, 0.0)
+        if now > self._advanced_at:
+            self.spread += now - self._advanced_at
         self._advanced_at = inf if is_last else now
 
 
 class Pace:
-    """The ``limit`` on the commands in flight, and the ``latency`` of the latest batch in seconds."""
+    """The window of a sender.
+
+    Attributes:
+        limit: The most commands that it may have in flight.
+        latency: The seconds that the latest batch took.
+        round_trip: The fewest seconds that any batch took besides its spread. The sender resets it to
+            infinity when it turns to another member.
+    """
 
     def __init__(self) -> None:
-        self.limit, self.latency = _INITIAL, 0.0
-        self._shortest = self._valid_until = inf
+        self.limit, self.latency, self.round_trip = _INITIAL, 0.0, inf
+        self._valid_until = inf
+        #: When the previous batch finished, its last log index, and the largest window that it allowed.
+        self._finished_at, self._finished_index, self._allowed = -inf, 0, 0.0
 
     def expire(self) -> None:
-        """Forget the limit if no recent batch has confirmed it."""
-        if time.monotonic() > self._valid_until:
-            self.limit, self._valid_until = _INITIAL, inf
+        """Lower a high limit that no recent batch has confirmed. The next commands may be slower."""
+        if self.limit > _INITIAL and time.monotonic() > self._valid_until:
+            self.limit = _INITIAL
 
-    def measure(self, batch: Timing) -> None:
-        now = time.monotonic()
+    def measure(self, batch: Timing, index: int) -> None:
+        """Adapt the limit to a batch that has just finished with the log entry at ``index``."""
+        now, count = time.monotonic(), batch.count
         self.latency = now - batch.sent_at
-        self._shortest = min(self._shortest, self.latency)
-        cost = min(
-            max(self.latency, _RESOLUTION) / batch.in_flight,
-            (batch.spread + _RESOLUTION) / batch.count,
+        self.round_trip = min(self.round_trip, self.latency - batch.spread)
+        horizon = max(HORIZON, _ROUND_TRIPS * self.round_trip)
+        safe = horizon * max(
+            batch.in_flight / max(self.latency, _RESOLUTION),
+            (count - 1) / (batch.spread + _RESOLUTION),
         )
-        fitting = min(int((HORIZON + self._shortest) / cost) + 1, MAX_INFLIGHT_COMMANDS)
-        # A small part of the window says little about the rest, and a window with room was not too large.
-        if fitting > self.limit or fitting < batch.in_flight <= 16 * batch.count:
-            self.limit = fitting
-        if 2 * fitting >= self.limit:
+        per_entry = min(now - self._finished_at, self.latency) / max(
+            index - self._finished_index, count
+        )
+        allowed = max(safe, horizon / max(batch.spread / count, per_entry, 1e-9))
+        if safe > self.limit:
+            self.limit = int(min(safe, MAX_INFLIGHT_COMMANDS))
+        elif (most := max(allowed, self._allowed)) < min(batch.in_flight, self.limit):
+            self.limit = max(int(most), MIN_INFLIGHT_COMMANDS)
+        self._finished_at, self._finished_index, self._allowed = now, index, allowed
+        if 2 * safe >= self.limit:
             self._valid_until = now + _VALID_FOR + self.latency

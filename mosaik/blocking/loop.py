@@ -61,6 +61,7 @@ from mosaik._util.loops import new_event_loop, replace_default_executor
 from mosaik.blocking.limits import Limit
 from mosaik.blocking.switch_interval import StarvationWatch
 from mosaik.errors import ConfigError, GroupTerminated
+from mosaik.replica.calls.results import is_blocking_call
 
 _logger = get_logger("mosaik.blocking")
 
@@ -348,10 +349,17 @@ class _Call(Generic[T]):
     def start(self) -> None:
         if self.claim():
             try:
-                self.task = self._spawn(self._work())
+                self.task = self._spawn(self._begin())
             except BaseException as error:  # noqa: BLE001 - the caller receives the error
                 self.task = self._spawn(_raise(error))
             self.task.add_done_callback(lambda _: self.finished.set())
+
+    def _begin(self) -> Awaitable[T]:
+        token = is_blocking_call.set(True)
+        try:
+            return self._work()
+        finally:
+            is_blocking_call.reset(token)
 
     async def abandon(self, undo: Callable[[T], Awaitable[object]] | None) -> None:
         if self.task is not None:

@@ -171,6 +171,10 @@ _COUNTERS: Final = {
 }
 
 _HISTOGRAMS: Final[Mapping[str, tuple[str, Callable[[NodeStatus], Histogram]]]] = {
+    "queue_duration": (
+        "Time that a batch of commands waits on this node until it is sent to the leader.",
+        lambda node: node.activity.queue_latency,
+    ),
     "commit_duration": (
         "Time from appending a batch of entries to committing it. Only a leader measures it.",
         lambda node: node.activity.commit_latency,

@@ -243,9 +243,10 @@ class ConsensusConfig:
             ``auto_upgrade=False``. Commands, queries and leases work as usual. Default: False.
         task_grace_period: How long this node waits for running tasks before it stops or transfers its
             leadership. It serves commands meanwhile. Default: 8 s.
-        max_pending_bytes: How much memory the unfinished commands of this node may take, with the callers'
-            objects and futures, before a further call raises `Offline`. One command or batch may be
-            larger. Default: 64 MiB, which suits a container of 256 MiB.
+        max_pending_bytes: How much memory the application's unawaited commands may take on this node, with
+            their objects and futures, before a further one fails with `Offline`. One command or batch may be
+            larger. Clients and the etcd port have limits of this size for themselves.
+            Default: 64 MiB, which suits a container of 256 MiB.
 
     Raises:
         ConfigError: A name is unknown, a value is out of range, or two values contradict each other.

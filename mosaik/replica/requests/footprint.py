@@ -4,9 +4,13 @@ A waiting command is much larger than its encoding. The node also keeps the call
 error hands it back, and a future for the call. For a command of 100 bytes, those take four times as much as
 the encoding. For a command that consists of many small objects, they can take thirty times as much.
 
-Measuring every command would cost more than replicating it. So whenever the backlog has grown by a step,
+Measuring every command would cost more than replicating it. So whenever a step has been added to the backlog,
 `Footprint` measures a few commands of the latest request, and takes that sample for all commands of the step.
-It does so only when a further call arrives, so a caller that awaits each call is never delayed.
+It does so only when a further call arrives, so a caller that awaits each call is never delayed. The samples
+are forgotten with the backlog that they describe.
+
+A command may refer to a large object that it does not own, as the row of an ORM refers to its session. A
+sample cannot tell that, so its ratio is capped at what the smallest objects really take.
 
 One large command or batch is left out of the estimate. Its caller had it in memory before the call, and it
 would otherwise shut out all other callers until it is done.
@@ -31,6 +35,8 @@ _FUTURE_BYTES: Final = 200
 _COMMAND_BYTES: Final = 64
 #: msgspec leaves up to this much room in the buffer of an encoding.
 _SLACK: Final = 1.5
+#: The most bytes of memory for each encoded byte. An empty list takes that much.
+_MAX_RATIO: Final = 64.0
 #: The growth of the backlog, in bytes, after which the next sample is taken.
 _STEP: Final = 64 * 1024
 #: The most commands in a sample.
@@ -46,17 +52,22 @@ class Footprint:
     """Converts the number and the encoded size of commands into bytes of memory.
 
     Attributes:
-        latest: The request that was accepted last. The queue sets it.
+        latest: The request that was accepted last. Its account sets it.
     """
 
     def __init__(self) -> None:
         self.latest: ref[Request] | None = None
         self._large: ref[Request] | None = None
-        #: The encoded bytes of the backlog that the samples cover, and the bytes of memory for each.
-        self._sampled = 0
+        #: The encoded bytes of the backlog at the previous estimate, and those added since the last sample.
+        self._encoded = self._unsampled = 0
+        #: The bytes of memory for each encoded byte.
         self._ratio = 1.0
         # Fixed positions could always hit the same kind of command, if a producer alternates between kinds.
         self._random = Random(0)  # noqa: S311 - it only draws samples
+
+    def restart(self, request: Request) -> None:
+        """Begin a new backlog with ``request``."""
+        self.latest, self._ratio, self._encoded, self._unsampled = ref(request), 1.0, 0, 0
 
     def estimate(self, count: int, size: int, requests: int) -> int:
         """Return the bytes of memory for ``count`` commands whose encodings have ``size`` bytes in all."""
@@ -67,20 +78,26 @@ class Footprint:
         if large is not None:
             each = large.size / len(large.payloads) + _COMMAND_BYTES
             encoded = max(encoded - int(each * (len(large.payloads) - large.settled)), 0)
-        growth = encoded - self._sampled
-        if growth < 0:
-            self._sampled = encoded
-        elif growth >= _STEP and latest is not None and latest is not large:
-            self._ratio += (self._measure(latest) - self._ratio) * growth / encoded
-            self._sampled = encoded
-        return int(encoded * self._ratio) + _REQUEST_BYTES * requests
+        self._unsampled = min(self._unsampled + max(encoded - self._encoded, 0), encoded)
+        self._encoded = encoded
+        if encoded < _STEP:
+            self._ratio, self._unsampled = 1.0, encoded
+        elif self._unsampled >= _STEP and latest is not None and latest is not large:
+            sample = min(self._measure(latest), _MAX_RATIO)
+            self._ratio += (sample - self._ratio) * self._unsampled / encoded
+            self._unsampled = 0
+        return self.convert(0, encoded, requests)
+
+    def convert(self, count: int, size: int, requests: int) -> int:
+        """Return the bytes of memory for commands that are like those of the backlog."""
+        return int((size + _COMMAND_BYTES * count) * self._ratio) + _REQUEST_BYTES * requests
 
     def _measure(self, request: Request) -> float:
         """Return a request's bytes of memory per encoded byte. Larger commands are drawn more often."""
         sizes = [len(each) + _COMMAND_BYTES for each in request.payloads]
         ends = [*accumulate(sizes)]
         ratio = _SLACK + _FUTURE_BYTES * len(request.futures) / ends[-1]
-        draws = min(_SAMPLE, len(request.commands))  # The commands of clients arrive encoded.
+        draws = min(_SAMPLE, len(request.commands))
         for draw in range(draws):
             at = bisect_left(ends, ends[-1] * (draw + self._random.random()) / draws)
             ratio += self._deep_size(request.commands[at]) / sizes[at] / draws

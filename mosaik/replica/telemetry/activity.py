@@ -115,6 +115,7 @@ class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):
             own report has them.
         task_durations: For each task function, how long its runs on this node took. Only a group's
             own report has them.
+        queue_latency: From the submission of commands on this node until they are sent to the leader.
     """
 
     counters: Counters = msgspec.field(default_factory=Counters)
@@ -123,6 +124,7 @@ class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):
     apply_latency: Histogram = Histogram()
     commands: dict[str, dict[str, int]] = {}
     task_durations: dict[str, Histogram] = {}
+    queue_latency: Histogram = Histogram()
 
 
 class EventReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -291,6 +293,7 @@ class Activity:
         self.commit_latency: Final = Latencies()
         self.sync_latency: Final = Latencies()
         self.apply_latency: Final = Latencies()
+        self.queue_latency: Final = Latencies()
         self.task_durations: Final = defaultdict[str, Latencies](lambda: Latencies(TASK_BOUNDS))
         self.events: Final[deque[EventReport]] = deque(maxlen=MAX_EVENTS)
 
@@ -339,6 +342,7 @@ class Activity:
             apply_latency=self.apply_latency.report(),
             commands={name: dict(each) for name, each in self.commands.by_name.items()},
             task_durations={name: each.report() for name, each in self.task_durations.items()},
+            queue_latency=self.queue_latency.report(),
         )
 
 
@@ -349,6 +353,7 @@ def total_activity(reports: Sequence[ActivityReport]) -> ActivityReport:
         commit_latency=_total([each.commit_latency for each in reports]),
         sync_latency=_total([each.sync_latency for each in reports]),
         apply_latency=_total([each.apply_latency for each in reports]),
+        queue_latency=_total([each.queue_latency for each in reports]),
     )
 
 

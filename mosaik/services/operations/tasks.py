@@ -13,6 +13,7 @@ from mosaik.replica.apply.task_reports import (
     TaskReport,
 )
 from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.requests.request import OPERATORS
 from mosaik.services.operations.timers import catch_up, check_limit
 
 _MAX_ID: Final = 100
@@ -136,5 +137,7 @@ async def _execute(running: RunningGroup, commands: list[object]) -> int:
     """
     count = 0
     for command in commands:
-        count += (await running.requests.execute_in_session(command, None, None)).result
+        count += (
+            await running.requests.execute_in_session(command, None, None, source=OPERATORS)
+        ).result
     return count

@@ -8,6 +8,7 @@ import msgspec
 from mosaik.errors import ConfigError
 from mosaik.replica.apply.sweep_reports import SweepReport
 from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.requests.request import OPERATORS
 
 _MAX_LISTED: Final = 1000
 
@@ -56,14 +57,14 @@ async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
 async def cancel_timer(running: RunningGroup, key: str) -> bool:
     """Execute a command that removes the timer ``key``. Return False if there was no such timer."""
     command = running.host.kind.schedule().cancellation(key)
-    applied = await running.requests.execute_in_session(command, None, None)
+    applied = await running.requests.execute_in_session(command, None, None, source=OPERATORS)
     return bool(applied.result)
 
 
 async def retry_timer(running: RunningGroup, key: str) -> bool:
     """Execute a command that makes the failed timer ``key`` fire again. Return False if there was none."""
     command = running.host.kind.schedule().retry(key)
-    applied = await running.requests.execute_in_session(command, None, None)
+    applied = await running.requests.execute_in_session(command, None, None, source=OPERATORS)
     return bool(applied.result)
 
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
 from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.requests.request import OPERATORS
 from mosaik.services.operations.timers import list_sweeps
 
 #: Seconds between two looks at the sweeps, and for which a purge waits although none of them advances.
@@ -68,7 +69,7 @@ async def prepare_unfinished_work(running: RunningGroup) -> list[str]:
     texts = [_describe(each) for each in list_sweeps(running) if each.kind != "check"]
     work = await running.host.kind.unfinished_work()
     for command in work.commands:
-        await running.requests.execute_in_session(command, None, None)
+        await running.requests.execute_in_session(command, None, None, source=OPERATORS)
     return [f"{each}. Then purge again" for each in (*texts, *work.failures)]
 
 

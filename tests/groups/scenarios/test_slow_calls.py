@@ -433,7 +433,7 @@ BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
         test_query_does_not_take_its_turn_on_a_state_that_is_being_restored,
     ),
     "a fed command overtakes": (
-        edits(Requests._feed_needs_session, 'self._sessions[""].executions or ', ""),
+        edits(Requests._feed_needs_session, "self._session.executions or ", ""),
         test_first_feed_that_crosses_a_deferral_fails_no_command,
     ),
     "a stall is forgotten": (

@@ -94,11 +94,12 @@ def test_command_of_feed_does_not_overtake_a_held_one() -> None:
 
 def test_held_commands_count_against_the_limit_of_the_queue() -> None:
     async def work(target: Any) -> None:
-        requests_of(target)._queue.limit = 10_000
+        requests_of(target)._accounts.limit = 10_000
         calls = [target.execute(Shop.add(0), timeout=0.3)]
         await asyncio.sleep(0.1)
-        with pytest.raises(Offline, match="already waiting on this node"):
-            calls.extend(target.execute(Shop.add(it), timeout=0.1) for it in range(20))
+        calls.extend(target.execute(Shop.add(it), timeout=0.1) for it in range(20))
+        with pytest.raises(Offline, match="earlier commands are waiting on this node"):
+            calls[-1].result()
         await asyncio.gather(*calls, return_exceptions=True)
 
     with without_last_member() as group:

@@ -141,20 +141,6 @@ async def test_cancelling_a_held_call_keeps_its_place() -> None:
     assert (last_sent(harness), outcome(two)) == ([b"one", b"two"], 6)
 
 
-async def test_call_beyond_the_limit_raises_and_held_ones_stay() -> None:
-    harness = PipelineHarness()
-    harness.queue.limit = 3000
-    harness.submit("first")
-    harness.send(None)
-    calls = [harness.submit("four") for _ in range(2)]
-    with pytest.raises(Offline, match="no leader is known"):
-        harness.submit("four")
-    assert [outcome(call) for call in calls] == [None, None]
-    harness.accepted(harness.send(), first=5, term=1, applied=4)
-    assert len(last_sent(harness)) == 3
-    assert outcome(harness.submit("later")) is None
-
-
 async def test_held_commands_fail_at_once_when_the_disk_is_full_or_the_group_ends() -> None:
     harness = PipelineHarness()
     one = harness.submit("one")

@@ -17,7 +17,9 @@ from mosaik.replica.requests.batching import (
 )
 from mosaik.replica.requests.request import (
     _MAX_JOINED_BYTES,
+    APPLICATION,
     MAX_BATCH_COMMANDS,
+    RENEWALS,
     Outcomes,
     Request,
     resolve_each,
@@ -81,7 +83,7 @@ async def test_submit_each_reports_every_result_once(members: Members, count: in
 def execute(harness: PipelineHarness, payload: bytes) -> Pending[Any]:
     """Submit a command as `Group.execute` does."""
     pending: Pending[Any] = Pending()
-    if not harness.queue.join_last(payload, payload, pending):
+    if not harness.queue.join_last(APPLICATION, None, payload, payload, pending):
         calls = Request([payload], [payload], [pending], resolve_each)
         calls.is_open = True
         harness.enqueue(calls)
@@ -124,14 +126,14 @@ async def test_urgent_request_passes_a_full_window_and_refused_commands_are_rese
     harness.submit(*(letter * 128 * 1024 for letter in "abcd"), "e")
     first = harness.send()
     urgent = Request(["u"], [b"u"], [Pending()], resolve_each)
-    urgent.is_urgent = True
+    urgent.source = RENEWALS
     harness.enqueue(urgent)
     second = harness.send()
     assert harness.leader.batches[1][2] == [b"u"]
     for token in (first, second):
         harness.in_flight.on_refused(A1.peer, token, "not now", retry=True)
     harness.queue.requeue()
-    assert [len(each.payloads) for each in harness.queue.requests] == [5, 1]
+    assert [len(each.payloads) for each in harness.queue.requests] == [1, 5]
 
 
 def busy_harness(inflight: int = BUSY_COMMANDS) -> PipelineHarness:

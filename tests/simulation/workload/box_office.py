@@ -269,7 +269,7 @@ class OfficeWorkload:
         def execute() -> Awaitable[Applied[Any]]:
             group._require_writable()
             if self._rng.random() < 0.5:
-                return requests.execute_as(caller, command)
+                return requests.renew(command, caller)
             return requests.execute_in_session(command, None, None, caller)
 
         if self._rng.random() < 0.15:

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from sortedcontainers import SortedList
 
-from mosaik.errors import Offline
 from mosaik.replica.apply.kind import Propose
 from mosaik.state_machine.protocol.timers import Timers
 
@@ -107,10 +106,7 @@ class LeaderClock:
         self._submit(self._timers.command(id, self.term))
 
     def _submit(self, command: Any) -> None:
-        try:
-            pending = self._propose(command)
-        except Offline:
-            return
+        pending = self._propose(command)
         self._in_flight += 1
         pending.add_done_callback(self._on_done)
 

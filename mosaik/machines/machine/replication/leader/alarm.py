@@ -2,10 +2,8 @@
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Any, Final
 
-from mosaik.errors import Offline
 from mosaik.replica.apply.kind import Propose
 from mosaik.replica.turns import Turns
 
@@ -47,9 +45,6 @@ class Alarm:
             self._turns.request_by(at)
             return
         self._cause, self._retry_at = cause, now + _RETRY_DELAY
-        proposed: list[asyncio.Future[Any]] = []
-        with suppress(Offline):
-            proposed.extend(map(self._propose, commands))
         # The outcomes are ignored: a timer or task that is still due in the rows is proposed again.
-        self._round = asyncio.gather(*proposed, return_exceptions=True)
+        self._round = asyncio.gather(*map(self._propose, commands), return_exceptions=True)
         self._round.add_done_callback(lambda _: self._turns.request())

@@ -523,10 +523,7 @@ class TaskWorker:
             proposal.exception()  # Only the rows tell whether it has counted.
             repeat_later()
 
-        try:
-            self._propose(run.outcome).add_done_callback(on_done)
-        except Offline:
-            repeat_later()
+        self._propose(run.outcome).add_done_callback(on_done)
 
     def _stop(self, run: _Run) -> None:
         if run.timer is not None:
