@@ -18,6 +18,7 @@ import time_machine
 from msgspec.structs import replace
 
 from mosaik import ConfigError, EncryptionKey, Operator
+from mosaik.admin import fetch
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.fetch import Selection, fetch_backups
 from mosaik.admin.state.reader import CheckedStateReader
@@ -25,7 +26,8 @@ from mosaik.cli import main
 from mosaik.errors import NotRetained, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.services.backup.bucket import plan
-from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
+from mosaik.services.backup.bucket.bucket import Bucket, Listed, open_bucket
+from mosaik.services.backup.bucket.end_marker import END_MARKER, ListingEnd
 from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.bucket.run_format import RunHeader
 from mosaik.storage.backup.checked import check_backup
@@ -37,6 +39,7 @@ from tests.admin.notes import Notes
 from tests.planting import Bug, bug, edits, returns
 from tests.replica.snapshots.sole_voter import running
 from tests.services.backup.bucket.logs import Log, corrupt, put_backup
+from tests.services.backup.bucket.short import end_listings_early
 
 KEY = EncryptionKey(bytes(32))
 
@@ -86,6 +89,7 @@ class Shipped:
         (directory / "bucket").mkdir()
         self.url = (directory / "bucket").as_uri()
         self.bucket = open_bucket(self.url)
+        (directory / "bucket" / END_MARKER).touch()
 
     def index(self, note: int) -> int:
         return self.history.notes[note].index
@@ -262,18 +266,99 @@ async def test_point_after_a_fork_is_refused(shipped: Shipped, length: int) -> N
     assert shipped.fetch(shipped.index(9), to_end=True) == 9
 
 
+def list_stale_once(monkeypatch: pytest.MonkeyPatch, objects: list[BackupObject]) -> None:
+    listings, list_now = [Listed(sorted(objects), ListingEnd.VERIFIED)], Bucket.list_with_end
+
+    async def list_with_end(bucket: Bucket, prefix: str = "") -> Listed:
+        return listings.pop() if listings else await list_now(bucket, prefix)
+
+    monkeypatch.setattr(Bucket, "list_with_end", list_with_end)
+
+
 async def test_bucket_is_listed_again_if_a_merge_removes_an_object(
     shipped: Shipped, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    listings = [await shipped.fill()]
-    await shipped.bucket.merge(listings[0][2:])
-    list_now = Bucket.list
-
-    async def list_stale_once(bucket: Bucket, prefix: str = "") -> list[BackupObject]:
-        return sorted(listings.pop()) if listings else await list_now(bucket, prefix)
-
-    monkeypatch.setattr(Bucket, "list", list_stale_once)
+    objects = await shipped.fill()
+    await shipped.bucket.merge(objects[2:])
+    list_stale_once(monkeypatch, objects)
     assert shipped.fetch() == 12
+
+
+@pytest.mark.parametrize("note", [None, 3])
+async def test_restore_from_a_short_listing_is_refused_unless_it_is_accepted(
+    shipped: Shipped,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    note: int | None,
+) -> None:
+    await shipped.fill()
+    end_listings_early(monkeypatch, 1)
+    point = note and shipped.index(note)
+    with pytest.raises(SnapshotUnavailable, match=r"ends early.*--accept-short-listing"):
+        await shipped.restore(point)
+    assert not (shipped.directory / "restored").exists()
+    assert await shipped.restore(point, accept_short_listing=True) == (note or 9)
+    assert "only the listed objects are used" in caplog.text
+
+
+async def test_short_listing_without_any_object_is_not_called_empty(
+    shipped: Shipped, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    end_listings_early(monkeypatch, len(await shipped.fill()))
+    with pytest.raises(SnapshotUnavailable, match="ends early"):
+        shipped.fetch()
+
+
+@pytest.mark.parametrize("has_marker", [False, True], ids=["ends early", "moves back"])
+async def test_second_listing_that_is_short_ends_the_restore(
+    shipped: Shipped, monkeypatch: pytest.MonkeyPatch, has_marker: bool
+) -> None:
+    objects = await shipped.fill()
+    await shipped.bucket.merge(objects[2:5])
+    if has_marker:
+        await shipped.bucket.delete(objects[5:])
+    else:
+        end_listings_early(monkeypatch, 0)
+    list_stale_once(monkeypatch, objects)
+    with pytest.raises(SnapshotUnavailable, match="ends early"):
+        shipped.fetch()
+    edits(
+        fetch._Listings.again, "ListingEnd.EARLY if has_moved_back else end", "ListingEnd.VERIFIED"
+    ).plant(monkeypatch)
+    list_stale_once(monkeypatch, objects)
+    assert shipped.fetch() == (9 if has_marker else 12)
+
+
+def test_dry_run_calls_a_backup_intact_only_if_its_end_is_verified(
+    shipped: Shipped, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run(*options: str) -> tuple[int, bool, str]:
+        status = main(["log", "restore", shipped.url, "sqlite", "--dry-run", *options])
+        out, err = capsys.readouterr()
+        return status, "intact" in out, err
+
+    asyncio.run(shipped.fill())
+    status, is_intact, err = run()
+    assert (status, is_intact, "unverified" in err) == (0, True, False)
+    end_listings_early(monkeypatch, 1)
+    assert run()[:2] == (1, False)
+    status, is_intact, err = run("--accept-short-listing")
+    assert (status, is_intact, "ends early" in err) == (0, False, True)
+    (marker := shipped.directory / "bucket" / END_MARKER).unlink()
+    status, is_intact, err = run()
+    assert (status, is_intact, "end of the backup is unverified" in err) == (0, False, True)
+    assert not marker.exists()
+
+
+def test_state_from_a_short_listing_is_refused_unless_it_is_accepted(
+    shipped: Shipped, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    asyncio.run(shipped.fill())
+    end_listings_early(monkeypatch, 1)
+    assert main(["state", "show", "--from", shipped.url]) == 1
+    assert "--accept-short-listing" in capsys.readouterr().err
+    assert main(["state", "show", "--from", shipped.url, "--accept-short-listing"]) == 0
+    assert "only the listed objects are used" in capsys.readouterr().err
 
 
 async def test_object_that_is_listed_but_unreadable_ends_the_restore(

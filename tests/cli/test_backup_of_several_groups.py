@@ -89,7 +89,7 @@ def test_purge_and_restore_name_the_objects_from_before_a_rebind(
             return (await group.purge(backups=True)).obstacles
 
     increment()
-    old = next(Path("bucket").iterdir()).name[:10]
+    old = next(Path("bucket").glob("*.base")).name[:10]
     GroupKey.generate().write_file("new.key")
     monkeypatch.setenv(variable, value)
     assert main(["log", "rebind", "--config", "mosaik.toml", "--group", old]) == 0

@@ -23,6 +23,7 @@ from mosaik.cli import drill, main
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId
 from tests.planting import Bug, bug, edits, replaces
+from tests.services.backup.bucket.short import end_listings_early
 
 pytestmark = pytest.mark.real_time
 
@@ -144,6 +145,16 @@ def test_drill_reports_the_point_and_has_no_effect(
     assert (effects, output.err) == ([], "")
     assert files() == before
     assert json.loads(output.out)["groups"][0]["index"] == index
+
+
+def test_drill_fails_if_the_listing_ends_early(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_production("Shop", Shop.order())
+    end_listings_early(monkeypatch, 0)
+    for options in ([], ["--until", "1"]):
+        assert main(["drill", *options]) == 1
+        assert "ends early" in capsys.readouterr().err
 
 
 def _keep_backup(config: Any, directory: Path, machine: str | None) -> Any:

@@ -18,6 +18,7 @@ from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries
 from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
+from mosaik.services.backup.bucket.end_marker import ListingEnd, ShortListing, describe_unmarked
 from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.storage.backup.format import LogHeader
 
@@ -75,7 +76,11 @@ async def _find_newer(plan: RecoveryPlan, bucket: Bucket) -> BackupObject | None
     """
     chain = Chain.of(bytes.fromhex(plan.group), bytes.fromhex(plan.cluster_id), ())
     try:
-        objects = await asyncio.wait_for(bucket.list(chain.group), _LIST_TIMEOUT)
+        objects, end = await asyncio.wait_for(bucket.list_with_end(chain.group), _LIST_TIMEOUT)
+        if end is ListingEnd.EARLY:
+            raise ShortListing(bucket.url)
+        if end is ListingEnd.UNMARKED and objects:
+            warn(describe_unmarked(bucket.url))
         own = [it for it in objects if it.chain.cluster == chain.cluster]
         newest = max(own, key=lambda each: each.last, default=None)
         if newest is None or not await _is_ahead(bucket, newest, plan.position):

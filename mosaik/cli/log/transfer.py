@@ -27,6 +27,7 @@ from mosaik.cli.options import (
     group_id_of,
     history_option,
     json_option,
+    short_listing_option,
     snapshots_option,
     store_or_configured,
     yes_option,
@@ -233,6 +234,7 @@ def _store_defaults_to_configured(command: Callable[..., None]) -> Callable[...,
     help="Restore the state at this point, and leave out all later entries. Requires --new-cluster.",
 )
 @cluster_option
+@short_listing_option
 @click.option("--dry-run", is_flag=True, help="Check the backup and the point, and write nothing.")
 @yes_option
 @group_access_option
@@ -248,6 +250,7 @@ def restore(
     all_groups: bool,
     until: str | None,
     clusters: tuple[str, ...],
+    accept_short_listing: bool,
     dry_run: bool,
     yes: bool,
     allow_group_access: bool,
@@ -278,6 +281,7 @@ def restore(
         groups=[*map(group_id_of, groups)],
         all_groups=all_groups,
         clusters=clusters,
+        accept_short_listing=accept_short_listing,
         progress=progress_bar,
     ) as plan:
         original_peer = plan.contents.header.peer
@@ -285,11 +289,18 @@ def restore(
         for report in reports:
             click.echo("\n".join(_rewind_lines(report)), err=True)
         planned: dict[str, object] = {"points": points_as_json(plan.points)}
+        if not plan.is_end_verified:
+            planned["end_verified"] = False
         if reports:
             planned["until"] = msgspec.to_builtins(reports)
         if dry_run:
             subject = "The backup is" if len(sources) == 1 else "The backups are"
-            lines = [*point_lines(plan.points), f"{subject} intact. Nothing was written."]
+            verdict = f"{subject} intact."
+            if not plan.is_end_verified:
+                verdict = (
+                    "The listed objects can be restored, but the end of the backup is unverified."
+                )
+            lines = [*point_lines(plan.points), f"{verdict} Nothing was written."]
             print_result(planned, lines, as_json=as_json)
             return
         if data_dir is not None and not exists(data_dir / KEY_NAME):

@@ -17,7 +17,7 @@ BACKUP_PROBLEMS: Final = {
         "warning",
         "This node cannot {action} the backup, because of {error}.",
         "The node retries, and its log has the error. Mount or create the directory, or check [backup] url, "
-        "the credentials and the free space.",
+        "the credentials and the free space. `mosaik storage check` tests an S3 server and its listings.",
     ),
     "backup_gap": (
         "warning",

@@ -12,6 +12,10 @@ READ_SIZE: Final = 1 << 20
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")
 
 
+class ReadUnanswered(SnapshotUnavailable):
+    """A read from a server has failed in a way that does not tell whether the object exists."""
+
+
 @runtime_checkable
 class SnapshotStore(Protocol):
     """A flat collection of named, immutable byte strings.

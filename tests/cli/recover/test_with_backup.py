@@ -9,8 +9,10 @@ import pytest
 from mosaik.admin.force_new.plan import RecoveryPlan, plan_from_bytes
 from mosaik.cli import main
 from mosaik.services.backup.bucket.bucket import open_bucket
+from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.bucket.run_format import RunHeader
 from tests.cli.recover.survivors import CLUSTER_ID, contents, survivor
+from tests.services.backup.bucket.short import end_listings_early
 from tests.storage.support import identity
 
 Capsys = pytest.CaptureFixture[str]
@@ -76,15 +78,20 @@ def test_plan_ignores_a_backup_that_is_no_newer_or_of_another_cluster(
 ) -> None:
     ship(tmp_path, count=count, cluster_id=cluster_id)
     assert plan(tmp_path, (1, 2)).complete
-    assert "mosaik log restore" not in capsys.readouterr().err
+    error = capsys.readouterr().err
+    assert "mosaik log restore" not in error
+    assert "the end of the backup is unverified" in error
 
 
-@pytest.mark.parametrize("reason", ["corrupt", "Mount its share", "timed out"])
+@pytest.mark.parametrize("reason", ["corrupt", "Mount its share", "timed out", "ends early"])
 def test_plan_with_an_unreadable_backup_is_refused_unless_it_is_ignored(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     if reason == "timed out":
         monkeypatch.setattr("mosaik.admin.force_new.shipped._LIST_TIMEOUT", 0)
+    if reason == "ends early":
+        ship(tmp_path, count=120).with_name(END_MARKER).touch()
+        end_listings_early(monkeypatch, 1)
     if reason == "corrupt":
         ship(tmp_path, count=90).write_bytes(b"corrupt")
     output = tmp_path / "plan.json"

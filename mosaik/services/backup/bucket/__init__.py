@@ -8,7 +8,7 @@ entries. A *chain* is the bases and runs of one group, cluster and encryption ke
 There is no manifest, lock or conditional write, because some S3 servers ignore the conditions. Instead, an
 object's name holds its chain, and the index, checksum and log time of *both* its ends. So:
 
-* A listing alone says what can be restored (`coverage`).
+* A listing alone says what can be restored (`coverage`), provided that it is complete (`end_marker`).
 * Objects with the same name have the same entries, and either may replace the other. Members that cut
   the log differently write different names, so a late upload never shortens the backup.
 * Objects may overlap. A reader skips the entries that it has. The checksum of the next entry covers

@@ -10,7 +10,8 @@ import builtins
 from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Sequence
 from contextlib import aclosing
-from typing import Any, Final, TypeAlias, cast
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from msgspec.structs import replace
 
@@ -20,6 +21,12 @@ from mosaik.primitives.encryption import Keys, require_key
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.run import Entries
 from mosaik.services.backup.bucket.coverage import path_from, stretches
+from mosaik.services.backup.bucket.end_marker import (
+    ListingEnd,
+    ShortListing,
+    list_to_end,
+    put_marker,
+)
 from mosaik.services.backup.bucket.lister import Lister
 from mosaik.services.backup.bucket.names import BackupObject, Chain, parse_name
 from mosaik.services.backup.bucket.run_format import RunDecoder, RunEncoder, RunHeader
@@ -43,6 +50,13 @@ RUN_SIZE: Final = 4 << 20
 
 #: A decoded part of a base or a run.
 Content: TypeAlias = Piece | RunHeader | Entries[Any]
+
+
+class Listed(NamedTuple):
+    """The sorted objects that a listing has shown, and whether that listing was complete."""
+
+    objects: list[BackupObject]
+    end: ListingEnd
 
 
 def open_bucket(url: str, keys: Keys = ()) -> Bucket:
@@ -75,18 +89,27 @@ class Bucket:
         await self.store.close()
 
     async def list(self, prefix: str = "") -> builtins.list[BackupObject]:
-        """Return the objects whose names start with ``prefix``, sorted."""
-        return await self._parse(await self.watch.wait(self.store.names(prefix)))
+        """Return the objects whose names start with ``prefix``, sorted, or raise `ShortListing`."""
+        objects, end = await self.list_with_end(prefix)
+        if end is ListingEnd.EARLY:
+            raise ShortListing(self.url)
+        return objects
 
-    async def list_related(self, chain: Chain) -> builtins.list[BackupObject]:
+    async def list_with_end(self, prefix: str = "") -> Listed:
+        """Return the objects whose names start with ``prefix``, even if the listing has ended early."""
+        names, end = await list_to_end(partial(self.store.names, ""), self.watch)
+        return Listed(await self._parse(name for name in names if name.startswith(prefix)), end)
+
+    async def list_related(self, chain: Chain) -> Listed:
         """Return the objects that have ``chain``'s group id, its cluster id, or its group key and machine.
 
         That includes the objects from before a change of the group's id. The cluster id in ``chain`` may be
-        empty.
+        empty. The listing may have ended early.
         """
-        names = await self.watch.wait(self.lister.names(self.store))
+        names, end = await list_to_end(partial(self.lister.names, self.store), self.watch)
         ids = [each for each in (chain.group, chain.family, chain.cluster) if each]
-        return await self._parse(name for name in names if any(each in name for each in ids))
+        related = (name for name in names if any(each in name for each in ids))
+        return Listed(await self._parse(related), end)
 
     async def _parse(self, names: Iterable[str]) -> builtins.list[BackupObject]:
         return await run_in_thread(
@@ -98,6 +121,10 @@ class Bucket:
         return (require_key(self.keys, chain.key, "the backup", self.url),) if chain.key else ()
 
     # -- writing -----------------------------------------------------------------------------------
+
+    async def mark_end(self) -> None:
+        """Store the end marker, by which later listings are known to be complete."""
+        await put_marker(self.watch)
 
     async def put_base(
         self, header: LogHeader, end_ms: int, frames: AsyncGenerator[bytes, None]

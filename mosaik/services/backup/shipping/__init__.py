@@ -15,6 +15,8 @@ storage backend, so it works with every store and every machine.
   its limit, on a full disk or for a purge it prunes anyway. A new *base* then follows a *gap*.
 * Before it writes or deletes, a member compares the checksums in the names with its own log. If they differ,
   another copy of the cluster ships there too, and the member stops shipping for good.
+* A listing that lacks the bucket's end marker counts as a failed one, so nothing is shipped or deleted on its
+  strength. If the listed end has moved back, the member ships the missing entries again, but deletes nothing.
 * *Upkeep* ships further bases, merges runs and deletes what has expired. It has a task of its own, so that it
   delays no run. It is planned anew from each listing, so any member can finish what another has begun.
   It also *renews* a newest base that is as old as the retention, before a lifecycle rule takes it away.

@@ -14,6 +14,7 @@ from mosaik.primitives.encryption import Keys
 from mosaik.primitives.run import Entries
 from mosaik.services.backup.bucket.bucket import Bucket
 from mosaik.services.backup.bucket.coverage import Coverage, path_from
+from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.bucket.names import BackupObject, parse_name
 from mosaik.services.backup.service import shipper_of
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
@@ -32,6 +33,7 @@ class Link(MemorySnapshotStore):
     def __init__(self, objects: dict[str, list[bytes]]) -> None:
         self._objects = objects
         self.is_down = self.is_read_only = False
+        #: The bases and runs that were uploaded.
         self.puts: list[str] = []
         #: While this is clear, a `put` of a name that ends with ``slow_kind`` waits.
         self.may_put = asyncio.Event()
@@ -50,9 +52,10 @@ class Link(MemorySnapshotStore):
         self._require_up()
         if self.is_read_only:
             raise SnapshotUnavailable("access is denied")
-        self.puts.append(name)
-        if name.endswith(self.slow_kind):
-            await self.may_put.wait()
+        if name != END_MARKER:
+            self.puts.append(name)
+            if name.endswith(self.slow_kind):
+                await self.may_put.wait()
         await super().put(name, blocks)
 
     def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:

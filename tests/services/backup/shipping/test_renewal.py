@@ -23,7 +23,7 @@ from tests.waiting import leave_time, until
 
 async def stay_idle(members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
     (group,) = await ship_first_base(members, remote, steps=shipping(retention=2))
-    link, (name,) = link_of(group), remote.objects
+    link, (base,) = link_of(group), remote.stored()
     deleted: list[str] = []
 
     async def delete(name: str) -> None:
@@ -33,7 +33,7 @@ async def stay_idle(members: Members, remote: Remote, monkeypatch: pytest.Monkey
     await until(lambda: deleted or len(link.puts) == 3)
     assert not deleted, "the only base was deleted"
     await leave_time(1)
-    assert link.puts == [name] * 3
+    assert link.puts == [base.name] * 3
 
 
 async def test_idle_group_renews_its_base_under_one_name_once_per_retention(
@@ -56,11 +56,11 @@ async def test_archived_base_is_replaced_by_one_with_the_later_entries(
     members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (group,) = await ship_first_base(members, remote, steps=shipping(retention=1))
-    link, (archived,) = link_of(group), remote.objects
+    link, (archived,) = link_of(group), remote.stored()
     get = link.get
 
     def refuse(name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
-        if name == archived:
+        if name == archived.name:
             raise SnapshotUnavailable("403 InvalidObjectState")
         return get(name, offset)
 

@@ -10,6 +10,7 @@ import pytest
 from mosaik import ConfigError, GroupKey, Network
 from mosaik.errors import GroupTerminated
 from mosaik.primitives.encryption import EncryptionKey
+from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.shipping import status
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.source import LogSource
@@ -288,7 +289,7 @@ async def test_each_key_has_its_chain_and_a_node_without_one_ships_nothing(
     assert await visit(encrypted) == set()
     plain = await members.add(network={}, storage="memory")
     assert await visit(plain) == {"backup_unencrypted"}
-    files = [each for each in bucket.rglob("*") if each.is_file()]
+    files = [each for each in bucket.rglob("*") if each.is_file() and each.name != END_MARKER]
     assert {each.name.split("-")[4] for each in files} == {old.id, new.id}
     assert {each.read_bytes()[:4] for each in files} == {b"MSKE"}
 
