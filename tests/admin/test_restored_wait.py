@@ -8,12 +8,14 @@ import pytest
 
 from mosaik import Machine, Operator, command, query
 from mosaik.cli import main
+from mosaik.consensus.membership import reconfigure
 from mosaik.errors import Offline
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Grant
 from mosaik.primitives.membership import Configuration, Replica, Role
 from mosaik.primitives.membership import Member as Voter
 from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
+from tests.planting import returns
 from tests.replica.snapshots.sole_voter import force_new_cluster
 from tests.support.members import AnyGroup, Member, Members, Settings
 from tests.support.probes import replica_of
@@ -163,6 +165,23 @@ async def test_members_in_memory_do_not_end_the_wait(members: Members, tmp_path:
     for _ in range(2):
         await members.start(storage="memory")
     await assert_waits(first.group)
+
+
+async def test_restored_cluster_reports_its_wait_until_a_learner_is_promoted(
+    members: Members, tmp_path: Path
+) -> None:
+    (first,) = await restore(members, tmp_path)
+    with pytest.MonkeyPatch.context() as patch:
+        returns(reconfigure.is_caught_up, False).plant(patch)
+        joiners = [await members.start() for _ in range(2)]
+        for member in first, joiners[-1]:
+            with pytest.raises(Offline, match="until a second member has caught up"):
+                await member.group.execute(ONE, timeout=0.3)
+            problem = (await member.group.inspect()).problems[0]
+            assert (problem.code, "second member" in problem.message) == ("awaiting_members", True)
+    await first.group.execute(ONE)
+    assert len(replica_of(first.group).state.configuration.value.voters) > 1
+    assert "awaiting_members" not in await codes(first.group)
 
 
 async def test_lower_bootstrap_expect_ends_the_wait_for_good(

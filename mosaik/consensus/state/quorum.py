@@ -76,10 +76,15 @@ def last_resort(configuration: Configuration, recover: str = "see `mosaik recove
 
 
 def describe_wait(configuration: Configuration) -> str:
-    """Return the message that says how many members a cluster restored from a backup is still waiting for.
+    """Return the message that says which members a cluster restored from a backup is still waiting for.
 
     Such a cluster refuses commands until they have joined. The message includes the remedy.
     """
+    if configuration.durable_members >= configuration.awaited_members:
+        return (
+            "this restored cluster refuses commands until a second member has caught up and votes; "
+            "try again, or set bootstrap_expect to 1 to accept commands on one disk"
+        )
     return (
         f"this restored cluster refuses commands until it has {configuration.awaited_members} durable "
         f"members, and has {configuration.durable_members}; start the others empty, or lower bootstrap_expect"

@@ -6,6 +6,7 @@ import pytest
 
 from mosaik.consensus.faults import applied, sync_failure
 from mosaik.consensus.raft import leader
+from mosaik.primitives.membership import Configuration
 from tests.consensus.mutants.mutant import mutant
 from tests.consensus.mutants.scenarios import LOST_ENTRIES, RESTORED, UNTRUSTED
 from tests.planting import edits, returns, skips
@@ -51,3 +52,8 @@ def a_replica_waits_for_an_entry_that_no_member_has(patch: pytest.MonkeyPatch) -
 @mutant(Property.RESTORED_WAITS, scenario=RESTORED)
 def a_restored_cluster_accepts_commands_at_once(patch: pytest.MonkeyPatch) -> None:
     edits(leader.on_submit, "core.configuration.awaited_members and", "False and").plant(patch)
+
+
+@mutant(Property.RESTORED_WAITS, scenario=RESTORED)
+def learners_end_the_wait_of_a_restored_cluster(patch: pytest.MonkeyPatch) -> None:
+    returns(Configuration.awaits_second_voter, False).plant(patch)

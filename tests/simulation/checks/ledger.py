@@ -63,6 +63,7 @@ class ClusterLedger:
         acked: By term: the highest index that each replica acknowledged.
         trusted_acked: The same, for acknowledgements from stores in which no sync had failed.
         awaited_members: How many durable members a restored cluster needs before its first new command.
+            Two of them must vote, if two can.
             It is 0 once a configuration with that many is committed.
         proposal: The bootstrap proposal that created the cluster.
         accepted: The initial voters that have durably accepted the bootstrap proposal.

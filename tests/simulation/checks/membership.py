@@ -195,6 +195,14 @@ def check_durable_voters(
     )
 
 
+def _ends_wait(configuration: Configuration, awaited: int) -> bool:
+    """Return True if a restored cluster that waits for ``awaited`` members may now commit commands."""
+    durable = [member for member in configuration.members if not member.volatile]
+    places = configuration.settings.max_voters if configuration.settings else awaited
+    possible = min(awaited, places, sum(not member.observer for member in durable))
+    return len(durable) >= awaited and len(configuration.voters) >= min(2, possible)
+
+
 def on_entry_committed(ledger: Ledger, cluster: ClusterLedger, entry: Entry[Any]) -> None:
     """Record and check an entry that is committed for the first time."""
     kind = entry.kind
@@ -204,7 +212,8 @@ def on_entry_committed(ledger: Ledger, cluster: ClusterLedger, entry: Entry[Any]
         ledger.require(
             not cluster.awaited_members,
             Property.RESTORED_WAITS,
-            f"{cluster.name} committed a command before it had {cluster.awaited_members} durable members",
+            f"{cluster.name} committed a command before it had {cluster.awaited_members} durable members, "
+            "and two voters if it can have two",
         )
     elif kind is EntryKind.BOOTSTRAPPED:
         cluster.bootstrapped = True
@@ -217,8 +226,8 @@ def on_entry_committed(ledger: Ledger, cluster: ClusterLedger, entry: Entry[Any]
         _check_no_abandon_cycle(ledger, cluster)
     elif kind is EntryKind.CONFIG and entry.index > 1:
         ledger.counts["config changes"] += 1
-        members = configuration_codec.decode(entry.payload).members
-        if 0 < cluster.awaited_members <= sum(not member.volatile for member in members):
+        configuration = configuration_codec.decode(entry.payload)
+        if cluster.awaited_members and _ends_wait(configuration, cluster.awaited_members):
             cluster.awaited_members = 0
             ledger.counts["restored clusters completed"] += 1
     ledger.require(

@@ -150,10 +150,20 @@ def _fenced(index: int) -> Problem:
 
 
 def restore_problems(view: View) -> Iterator[Problem]:
-    """Yield a problem while a restored cluster has too few members to accept commands."""
-    if view.configuration.lacks_members:
-        awaited, found = view.configuration.awaited_members, view.configuration.durable_members
-        yield describe(TEXTS, "awaiting_members", awaited=awaited, found=found)
+    """Yield a problem while a restored cluster has too few members or voters to accept commands."""
+    if not view.configuration.lacks_members:
+        return
+    awaited, found = view.configuration.awaited_members, view.configuration.durable_members
+    waiting = describe(TEXTS, "awaiting_members", awaited=awaited, found=found)
+    if found >= awaited:
+        waiting = replace(
+            waiting,
+            message="This cluster was restored, and refuses commands until a second member has caught up "
+            "and votes.",
+            remedy="Wait while the learners copy the data. If they make no progress, see their problems. To "
+            "accept commands on one disk, set bootstrap_expect to 1 on the leader, and restart it.",
+        )
+    yield waiting
 
 
 def zone_problems(report: GroupReport) -> Iterator[Problem]:
