@@ -224,6 +224,7 @@ async def test_delay_restarts_with_new_bond_and_doubles_with_each_move(misplaced
     await old.close()
     await until(lambda: leadership._target(running) not in (None, old) and is_formed(leader), 60)
     assert not mover._is_due(running, now + 2 * delay)
+    assert mover._is_due(running, now + 4 * delay)
     async with asyncio.timeout(60):
         while leader.is_leader:
             await mover._move(running)

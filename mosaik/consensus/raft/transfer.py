@@ -5,7 +5,7 @@ the target has not taken over within an election timeout, the leader resumes nor
 
 A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or one
 of them connects or disconnects. This module only keeps that record. The load balancing in
-`mosaik.services.leadership` leaves a pinned leader in place.
+`mosaik.services.leadership` leaves a pinned leader in place, even a reluctant one.
 """
 
 from collections.abc import Mapping

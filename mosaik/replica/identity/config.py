@@ -72,6 +72,10 @@ class Normal(msgspec.Struct, frozen=True):
 class Reluctant(msgspec.Struct, frozen=True):
     """The leadership preference of a node that should lead only if no other node can.
 
+    The node campaigns after the less reluctant voters. If it wins all the same, it hands the leadership back
+    within 20 seconds once one of them is healthy and has caught up. It stays the leader while a task runs,
+    or if `Group.transfer_leadership` chose it. A voter that keeps giving the leadership up waits longer.
+
     Attributes:
         factor: The multiplier for the node's election timeout and bootstrap delay.
 

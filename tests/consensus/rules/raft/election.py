@@ -277,6 +277,57 @@ def fast_retry_backs_off_for_slow_votes() -> None:
     assert survivors[0].now < deadline
 
 
+def with_reluctant(reluctant: str, ordinary: str) -> Transcript:
+    """Return a cluster of three in which n1 leads."""
+    transcript = Transcript()
+    do(transcript, f"node {reluctant} reluctant expect=3", f"node {ordinary}", "bond all", "run 3")
+    assert core_of(transcript, 1).is_leader
+    return transcript
+
+
+@rule(
+    "after the leader's death, a reluctant voter campaigns last, even if the first attempt of another fails",
+    bug("it keeps its rank", edits(election.on_leader_died, " + _head_start(core)", "")),
+    bug("it only ranks last", edits(election._head_start, " + HEAD_START", "")),
+)
+def reluctant_voter_campaigns_last() -> None:
+    transcript = with_reluctant("2", "1 3")
+    do(transcript, "crash 1", "tick 0.02", "drop 3>2", "run 0.15")
+    assert core_of(transcript, 3).is_leader
+    assert core_of(transcript, 2).candidate.votes == {}
+
+
+@rule(
+    "a reluctant voter also retries after the others",
+    bug("it retries as early", edits(election._campaign, " + _head_start(core)", "")),
+)
+def reluctant_voter_retries_last() -> None:
+    transcript = with_reluctant("2", "1 3")
+    do(transcript, "crash 1", "campaign 2", "campaign 3")
+    ordinary, reluctant = core_of(transcript, 3), core_of(transcript, 2)
+    assert reluctant.election_deadline > ordinary.election_deadline + election.FAST_RETRY[1]
+
+
+@rule(
+    "a reluctant voter that alone has the newest entry is elected well within an election timeout",
+    bug("it waits for its timeout", returns(election._head_start, 3.0)),
+)
+def reluctant_voter_with_newest_log_is_elected() -> None:
+    transcript = with_reluctant("2", "1 3")
+    do(transcript, "cut 1/3", "submit 1 a", "deliver", "crash 1", "run 0.3")
+    assert core_of(transcript, 2).is_leader
+
+
+@rule(
+    "equally reluctant voters give each other no head start",
+    bug("they do", edits(election._head_start, "each <", "each <=")),
+)
+def equally_reluctant_voters_fail_over_at_once() -> None:
+    transcript = with_reluctant("2 3", "1")
+    do(transcript, "crash 1", "run 0.01")
+    assert core_of(transcript, 2).is_leader
+
+
 @rule(
     "a bond that times out is no evidence that the leader died (§4.2.3)",
     bug(
