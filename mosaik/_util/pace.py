@@ -18,6 +18,11 @@ since the previous batch. Two batches in a row must show that, because a pause o
 lengthens the times of only one batch.
 
 **A long round trip** needs more than `HORIZON` in flight, or else the group would be idle for most of it.
+
+**A command is late** if too little of its timeout is left for an answer. If late commands were sent, an
+overloaded sender would send only commands that time out in flight. The expected latency is the lower one of
+two consecutive round trips. So an election or a single slow sync, which delays only what is in flight at the
+time, makes no command late.
 """
 
 import time
@@ -42,10 +47,10 @@ _ROUND_TRIPS: Final = 1.5
 class Timing:
     """The times of a batch of ``count`` commands, which is sent now, behind ``ahead`` unfinished commands."""
 
-    __slots__ = ("_advanced_at", "count", "in_flight", "sent_at", "spread")
+    __slots__ = ("_advanced_at", "count", "earlier_latency", "in_flight", "sent_at", "spread")
 
-    def __init__(self, count: int, ahead: int) -> None:
-        self.count, self.in_flight = count, ahead + count
+    def __init__(self, pace: "Pace", count: int, ahead: int) -> None:
+        self.count, self.in_flight, self.earlier_latency = count, ahead + count, pace.latency
         self.sent_at, self.spread, self._advanced_at = time.monotonic(), 0.0, inf
 
     def advance(self, *, is_last: bool) -> None:
@@ -62,12 +67,13 @@ class Pace:
     Attributes:
         limit: The most commands that it may have in flight.
         latency: The seconds that the latest batch took.
+        expected: The seconds that the next one is expected to take, or 0. The sender may reset both.
         round_trip: The fewest seconds that any batch took besides its spread. The sender resets it to
             infinity when it turns to another member.
     """
 
     def __init__(self) -> None:
-        self.limit, self.latency, self.round_trip = _INITIAL, 0.0, inf
+        self.limit, self.latency, self.expected, self.round_trip = _INITIAL, 0.0, 0.0, inf
         self._valid_until = inf
         #: When the previous batch finished, its last log index, and the largest window that it allowed.
         self._finished_at, self._finished_index, self._allowed = -inf, 0, 0.0
@@ -77,10 +83,18 @@ class Pace:
         if self.limit > _INITIAL and time.monotonic() > self._valid_until:
             self.limit = _INITIAL
 
+    def is_late(self, left: float, timeout: float) -> bool:
+        """Return True if a command should not be sent with only ``left`` seconds of its ``timeout``.
+
+        Latencies vary, so twice the expected one must be left, as far as that is within half the timeout.
+        """
+        return left < max(self.expected, min(2 * self.expected, timeout / 2))
+
     def measure(self, batch: Timing, index: int) -> None:
         """Adapt the limit to a batch that has just finished with the log entry at ``index``."""
         now, count = time.monotonic(), batch.count
         self.latency = now - batch.sent_at
+        self.expected = min(self.latency, batch.earlier_latency)
         self.round_trip = min(self.round_trip, self.latency - batch.spread)
         horizon = max(HORIZON, _ROUND_TRIPS * self.round_trip)
         safe = horizon * max(
@@ -91,6 +105,8 @@ class Pace:
             index - self._finished_index, count
         )
         allowed = max(safe, horizon / max(batch.spread / count, per_entry, 1e-9))
+        if now - self._finished_at < _RESOLUTION and batch.spread < _RESOLUTION:
+            allowed = inf  # Between small batches, such times are only the jitter of the network.
         if safe > self.limit:
             self.limit = int(min(safe, MAX_INFLIGHT_COMMANDS))
         elif (most := max(allowed, self._allowed)) < min(batch.in_flight, self.limit):

@@ -45,7 +45,7 @@ class Model:
             self.send(sender, min(room, 512), lambda: self._refill(sender))
 
     def send(self, sender: Sender, size: int, then: Callable[[], None] = lambda: None) -> None:
-        timing, last = Timing(size, sender.in_flight), self._index + size
+        timing, last = Timing(sender.pace, size, sender.in_flight), self._index + size
         sender.in_flight += size
 
         def finish(index: int) -> None:
@@ -132,6 +132,7 @@ def gives_a_later_flood_an_equal_share(patch: pytest.MonkeyPatch) -> None:
 def stays_open_for_single_commands_beside_a_flood(patch: pytest.MonkeyPatch) -> None:
     model, bystander = Model(patch, 0.001), Sender()
     model.send(bystander, 1)
+    model.flood()
     model.flood()
     for _ in range(100):
         model.run(0.06)

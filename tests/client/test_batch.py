@@ -56,11 +56,15 @@ async def test_refused_batch_sends_no_command(
         for commands, error in [
             ([], ConfigError),
             ([Tally.add(1), invalid], CodecError),
-            ([Tally.add(1)] * 4, Offline),
         ]:
             with pytest.raises(error):
                 client.execute_many(commands)
-        assert (await client.execute_many([Tally.add(1)] * 3)).results == [1, 2, 3]
+        accepted = client.execute_many([Tally.add(1)] * 4)
+        with pytest.raises(Offline) as caught:
+            await client.execute_many([Tally.add(1)] * 300)
+        assert len(caught.value.commands) == 300
+        assert (await accepted).results == [1, 2, 3, 4]
+        assert (await client.execute(Tally.add(1))).result == 5
 
 
 OFFLINE, UNKNOWN = Offline("offline", []), OutcomeUnknown("unknown", [])

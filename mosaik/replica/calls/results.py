@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator, Sequence
-from contextvars import ContextVar
 from dataclasses import dataclass
 from enum import StrEnum
 from types import TracebackType
@@ -25,9 +24,6 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 _NOT_RESULTS: Final = (*ERROR_RESULTS, ResultUnavailable, OutcomeUnknown)
-
-#: True while a call is being started for a thread that waits for its result; see `mosaik.blocking`.
-is_blocking_call: Final = ContextVar("is_blocking_call", default=False)
 
 
 class Consistency(StrEnum):

@@ -47,7 +47,8 @@ class Lanes:
         if not self.count:
             self.pace.expire()
             if not self.in_flight:
-                self.pace.latency = 0.0  # What delayed the last batch need not delay the next.
+                # What delayed the last batch need not delay the next.
+                self.pace.latency = self.pace.expected = 0.0
         if request.source is SHARED:
             lane = self.front
         elif (lane := self.by_source.get(request.source)) is None:

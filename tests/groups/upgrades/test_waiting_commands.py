@@ -108,7 +108,7 @@ def test_held_commands_count_against_the_limit_of_the_queue() -> None:
 
 BUGS: dict[str, Change] = {
     "leader": edits(OwnSession._on_skipped, "str(outcome), 1", "str(outcome), 0"),
-    "client": edits(Dispatcher._take, " and self._window", " and False"),
+    "client": edits(Dispatcher._take_commands, "if self._window", "if False"),
 }
 
 

@@ -1,0 +1,69 @@
+"""Which calls are presumed to be awaited, so that a limit on unfinished calls need not refuse them.
+
+A caller that awaits its call holds the command in any case, and makes no further call meanwhile, so a refusal
+would save no memory. At the time of a call it is not known whether the caller will await it. So each task is
+trusted with *one* unfinished call, which is not refused and does not count. Its further calls do count. A
+blocked thread is trusted like a task.
+
+A task may end or be cancelled before its call has finished. That call is *abandoned*, and counts from then
+on. Tasks that each make one call and end would still never be refused. So when abandoned calls have overdrawn
+the limit by `OVERDRAFT`, its owner trusts no task until there is room again.
+"""
+
+import asyncio
+from contextvars import ContextVar
+from typing import Any, Final
+
+#: The fraction of a limit by which abandoned calls may exceed it.
+OVERDRAFT: Final = 1 / 8
+#: True while a call is being started for a thread that waits for its result; see `mosaik.blocking`.
+is_blocking_call: Final = ContextVar("is_blocking_call", default=False)
+
+
+class Account:
+    """The number and the encoded bytes of some callers' unfinished commands."""
+
+    count = size = 0
+
+    def add(self, count: int, size: int) -> None:
+        self.count += count
+        self.size += size
+
+
+class TrustedCalls:
+    """The calls that are presumed to be ``awaited``, and those that were ``abandoned`` since `forgive`."""
+
+    def __init__(self) -> None:
+        self.awaited: Final = Account()
+        self.abandoned: Final = Account()
+        self.callers: Final[set[object]] = set()
+
+    def forgive(self) -> None:
+        """Note that the limit has room, although the abandoned calls count against it."""
+        self.abandoned.count = self.abandoned.size = 0
+
+    def may_trust(self) -> bool:
+        """Return True if the current caller is a blocked thread, or a task without a trusted call."""
+        task = asyncio.current_task()
+        return is_blocking_call.get() if task is None else task not in self.callers
+
+    def trust(self, call: asyncio.Future[Any], count: int, size: int) -> None:
+        """Leave a call of ``count`` commands out of the limit, until it has finished or is abandoned."""
+        task = asyncio.current_task()
+        ends: list[asyncio.Future[Any]] = [call] if task is None else [call, task]
+        caller = ends[-1]
+
+        def on_end(_: object) -> None:
+            if not ends:
+                return
+            while ends:
+                ends.pop().remove_done_callback(on_end)
+            self.callers.remove(caller)
+            self.awaited.add(-count, -size)
+            if call.cancelled() or not call.done():
+                self.abandoned.add(count, size)
+
+        self.callers.add(caller)
+        self.awaited.add(count, size)
+        for each in ends:
+            each.add_done_callback(on_end)
