@@ -117,6 +117,54 @@ tests:
               summary: "One more failure loses the quorum, as seen by a"
               description: "Restore or replace the missing voter before you stop another node."
 
+  - name: MosaikVotersDisconnected
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="voters_disconnected",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="voters_disconnected",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikVotersDisconnected
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: voters_disconnected, severity: warning}
+            exp_annotations:
+              summary: "Two running voters cannot reach each other, as seen by a"
+              description: "The group may not survive the loss of its leader. `mosaik status` names the voters and their addresses."
+
+  - name: MosaikGroupShrunk
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="voters_dropped",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="voters_dropped",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikGroupShrunk
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: voters_dropped, severity: warning}
+            exp_annotations:
+              summary: "A group on a has lost voters, and tolerates fewer failures"
+              description: "Start the missing nodes or add new ones; see The group has shrunk in the runbook."
+
+  - name: MosaikMemberStranded
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="stranded_peer",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="stranded_peer",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikMemberStranded
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: stranded_peer, severity: warning}
+            exp_annotations:
+              summary: "A node holds the log of an earlier cluster, as seen by a"
+              description: "It cannot join until that log is discarded; see A member is stranded in the runbook."
+
   - name: MosaikMemberLagging
     interval: 15s
     input_series:

@@ -65,6 +65,33 @@ groups:
           summary: "One more failure loses the quorum, as seen by {{ $labels.instance }}"
           description: "Restore or replace the missing voter before you stop another node."
 
+      - alert: MosaikVotersDisconnected
+        expr: mosaik_problems{code="voters_disconnected"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Two running voters cannot reach each other, as seen by {{ $labels.instance }}"
+          description: "The group may not survive the loss of its leader. `mosaik status` names the voters and their addresses."
+
+      - alert: MosaikGroupShrunk
+        expr: mosaik_problems{code="voters_dropped"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A group on {{ $labels.instance }} has lost voters, and tolerates fewer failures"
+          description: "Start the missing nodes or add new ones; see The group has shrunk in the runbook."
+
+      - alert: MosaikMemberStranded
+        expr: mosaik_problems{code=~"stranded|stranded_peer"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node holds the log of an earlier cluster, as seen by {{ $labels.instance }}"
+          description: "It cannot join until that log is discarded; see A member is stranded in the runbook."
+
       - alert: MosaikMemberLagging
         expr: mosaik_problems{code="member_lagging"} > 0
         for: 10m

@@ -42,6 +42,7 @@ PART_OWNERS = {
     "succession": "membership/succession.py",
     "zones": "membership/zones.py",
     "merge": "membership/merge.py",
+    "stranded": "membership/stranded.py",
     "durability": "membership/durability.py",
     "recovery": "faults/corrupt_tail.py",
     "applied": "faults/applied.py",

@@ -58,9 +58,10 @@ async def status(
 
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
-    Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
-    and every member has caught up. Problems of calls, timers, tasks, zones, the backup, coming expiries and
-    stores on temporary file systems are shown, but do not make it fail.
+    Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem,
+    every member has caught up, and all voters are connected to each other. Problems of calls, timers, tasks,
+    zones, the backup, coming expiries, stores on temporary file systems, dropped voters and stranded nodes
+    are shown, but do not make it fail.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")
@@ -117,6 +118,10 @@ def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
         # An index is None until the member has reported it.
         if any(each is not None and each < target for each in (member.match_index, member.applied)):
             return f"The member {member.peer[:10]} has not caught up. Wait longer."
+        # This becomes a problem only after some seconds, but no node may be stopped meanwhile either.
+        if member.role == "voter" and member.unconnected:
+            pair = f"{member.peer[:10]} and {member.unconnected[0][:10]}"
+            return f"The voters {pair} are not connected to each other yet. Wait longer."
     return None
 
 

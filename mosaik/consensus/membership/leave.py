@@ -3,7 +3,8 @@
 Theory of operation
 -------------------
 A follower forwards a removal to the leader once per heartbeat, until the leader confirms the removal.
-`reconfigure` is the leader's side.
+`reconfigure` is the leader's side. A replica whose cluster has been replaced has no leader to ask; see
+`stranded`.
 
 A leader never removes itself. It first transfers leadership, so that the cluster is not left without a
 leader. A sole voter first promotes a learner that has caught up. A leader that is not a voter of its own
@@ -22,7 +23,7 @@ from typing import Final
 
 from mosaik.consensus.effects import LAST_VOTER, Done, EventKind, Refused
 from mosaik.consensus.inputs import Leave
-from mosaik.consensus.membership import join, reconfigure
+from mosaik.consensus.membership import join, reconfigure, stranded
 from mosaik.consensus.messages import NOT_A_MEMBER, JoinReply, LeaveReply, LeaveRequest, Status
 from mosaik.consensus.raft import transfer
 from mosaik.consensus.raft.leader import is_untrusted
@@ -146,6 +147,8 @@ def _tick_own_removal(core: Core) -> None:
         _complete(core, _take_tokens(core), _NO_CLUSTER)
     elif core.is_leader:
         _leave_as_leader(core)
+    elif stranded.may_leave(core, end_cluster=any(state.tokens.values())):
+        _complete(core, _take_tokens(core), "the group runs as another cluster")
     elif (leader := _leader_to_ask(core)) is not None and _is_resend_due(core, state.requested_at):
         state.requested_at = core.now
         core.send(leader, LeaveRequest(core.me))

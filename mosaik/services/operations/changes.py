@@ -44,7 +44,15 @@ async def leave(running: RunningGroup, *, end_cluster: bool) -> None:
     """Remove this replica from the group permanently and delete its log."""
     async with running.task_drain.before_transfer():
         await drain_requests(running)
-        await _request_change(running, lambda token: Leave(token, None, end_cluster), "leave")
+        try:
+            await _request_change(running, lambda token: Leave(token, None, end_cluster), "leave")
+        except OutcomeUnknown as error:
+            if (core := running.port.core) is None or not core.stranded_by():
+                raise
+            raise OutcomeUnknown(
+                f"{error}. This node's cluster has no leader, and the group now runs as another cluster. If "
+                "the old voters will not return, call leave(end_cluster=True) to discard this node's log"
+            ) from None
     await running.delete()
 
 

@@ -60,6 +60,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         backend: The scheme of its store's URL, such as ``"lmdb"``, or else the name of its `Storage`
             class. None if it has not said, or if its store is closed. Provisional.
         log_bytes: The member's `LogReport.size`, or None if unknown. Provisional.
+        unconnected: The peer ids, in hex, of the voters to which it has no connection, even if only for a
+            moment. Empty if it has not said. Provisional.
     """
 
     peer: str
@@ -81,6 +83,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     read_lease: str | None = None
     backend: str | None = None
     log_bytes: int | None = None
+    unconnected: tuple[str, ...] = ()
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):

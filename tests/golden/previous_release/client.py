@@ -1,6 +1,7 @@
 """A client process of either release. It loads both groups, and remembers what they acknowledged.
 
-It is also a node of the members' network, with both ends of a stream.
+It is also a node of the members' network, with both ends of a stream, and an operator that keeps asking
+every member for its status.
 
 Its arguments are its name and a member's configuration file. It serves the requests of a `Process`, and
 exits with a traceback at the first wrong reply. An unknown outcome is one, because a quorum is always up.
@@ -14,17 +15,19 @@ import json
 import sys
 import tomllib
 from collections.abc import AsyncIterable, Awaitable
+from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
-from itertools import count, islice
+from itertools import count, cycle, islice
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from opentelemetry.trace import NonRecordingSpan, SpanContext, use_span
 
-from mosaik import Client, Consistency, GroupKey, Network, Rejected
+from mosaik import Client, Consistency, GroupKey, Network, Operator, Rejected
 from mosaik.coordination import KV, Lock, LockLease, watch
-from mosaik.errors import CommandFailed
+from mosaik.errors import CommandFailed, MosaikError
+from mosaik.groups import GroupReport
 from mosaik.machines import KeyValue
 from tests.golden.previous_release.machines import (
     Currency,
@@ -262,13 +265,44 @@ class Load:
         self._numbers = count()
         self._stepping = asyncio.Lock()
         self._resumed = asyncio.Event()
+        #: An example of each problem that was seen, by the version of its source and by its code.
+        self._problems: dict[str, dict[str, str]] = {}
         tasks.create_task(self._run())
+        for group in "group", "store":
+            tasks.create_task(self._watch_status(group))
         for each in workloads:
             tasks.create_task(self._collect(each))
 
     async def _collect(self, workload: Workload) -> None:
         async for event in workload.watch(self._clients[workload]):
             workload.events.append(event)
+
+    async def _watch_status(self, group: str) -> None:
+        network = tomllib.loads(self._config.read_text())["network"]
+        addresses = sorted({network["listen"], *network["bootstrap"]})
+        key = GroupKey.from_file(self._config.with_name(f"{group}.key"))
+        async with Operator(network["name"], bootstrap=addresses, key=key, timeout=1) as operator:
+            for address in cycle(addresses):
+                with suppress(MosaikError):  # That member is being replaced.
+                    self._note_problems(await operator.status(address))
+                await asyncio.sleep(0.2)
+
+    def _note_problems(self, report: GroupReport) -> None:
+        versions = {each.peer: str(each.version) for each in report.members}
+        for problem in report.problems:
+            source, codes = report.peer, [problem.code]
+            if (
+                problem.code == "member_unhealthy" and problem.peer
+            ):  # It passes on that member's own.
+                listed = problem.message.rpartition(": ")[2].rstrip(".")
+                source, codes = problem.peer, [it.replace(" ", "_") for it in listed.split(", ")]
+            if source in versions:  # A member that has not opened its store lists no members.
+                seen = self._problems.setdefault(versions[source], {})
+                seen.update(dict.fromkeys(codes, problem.message))
+
+    async def problems(self) -> dict[str, dict[str, str]]:
+        """Return the problems that the members of each version have reported so far."""
+        return self._problems
 
     async def _run(self) -> None:
         while await self._resumed.wait():

@@ -14,6 +14,7 @@ from typing import Any
 from bench.commits import wrapper_of
 from mosaik import Consistency, GroupKey, Operator
 from mosaik.errors import GroupError
+from mosaik.services.status.problems import resources
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import Process
 from tests.golden.previous_release import client
@@ -24,6 +25,28 @@ from tests.waiting import until
 
 READ_LEASE = 0.2
 _WRAPPER = wrapper_of(Path())
+#: The problems that are true while a member restarts, or is turned away for its release.
+_DURING_A_RESTART = {
+    "member_unreachable",
+    "quorum_at_risk",
+    "catching_up",
+    "store_unavailable",
+    "no_leader",
+    "no_quorum",
+    "incompatible_release",
+}
+#: The problems that are true on a busy computer, and of stores in a temporary directory.
+_OF_THE_COMPUTER = {
+    "member_lagging",
+    "state_behind",
+    "member_state_behind",
+    "loop_delayed",
+    "threads_delayed",
+    "store_slow",
+    "lease_withheld",
+    "ephemeral_store",
+    *resources.TEXTS,
+}
 
 
 class Deployment:
@@ -83,6 +106,8 @@ class Deployment:
             for operator in self.operators:
                 await operator.reconfigure(read_lease=READ_LEASE)
             yield
+            for seen in await self._ask_clients("problems"):
+                assert len(seen) == 2, f"a client has the status of only {[*seen]}"
 
     async def replace(
         self, node: ClusterNode, release: Release, *, by_snapshot: bool = False
@@ -156,6 +181,7 @@ class Deployment:
         """Have every client work through every member while this one leads, and then check everything."""
         await self.lead(leader)
         self._assert_no_protocol_is_recorded_early()
+        await self._assert_status_is_true()
         await self._ask_clients("pause")
         await self._ask_clients("listen", senders=len(self._clients))
         self._leaders.add(str(self._members[leader].source))
@@ -194,6 +220,21 @@ class Deployment:
         before = await terms()
         await self._work(self.cluster)
         return all(before) and await terms() == before
+
+    async def _assert_status_is_true(self) -> None:
+        """Each release calls the loaded group healthy now, and has seen no false problem so far."""
+        for release in self._clients.values():
+            await self._run_command(release, "status", "--group", "default", "--wait", str(TIMEOUT))
+        # The clients keep calling a command that fails.
+        expected = {*_DURING_A_RESTART, *_OF_THE_COMPUTER, "call_failing"}
+        for release, seen in zip(
+            self._clients.values(), await self._ask_clients("problems"), strict=True
+        ):
+            for version, problems in seen.items():
+                # While a node of 0.15 stops, its last group reports the others' logs as unserved.
+                known = {"unserved_logs"} if version == "0.15.0" else set[str]()
+                false = {code: problems[code] for code in problems.keys() - expected - known}
+                assert not false, f"{version} has told the operator of {release.source}: {false}"
 
     async def _assert_states_agree(self) -> None:
         """Each client finds on each member what was acknowledged, and all find the same."""

@@ -7,13 +7,36 @@ import msgspec
 import pytest
 from msgspec import msgpack
 
+from mosaik.consensus.messages import Envelope
 from mosaik.encoding.codec import PlainCodec
+from mosaik.primitives.membership import Configuration
+from mosaik.replica.bonds.wire import Raft, SnapshotAvailable, StatusReply, StatusRequest
+from mosaik.services.server.operator_protocol import OperatorRequest
+from mosaik.services.status import GroupReport
+from mosaik.storage.backup.format import LogHeader
+from mosaik.storage.framework.format.metadata import LogMetadata
+from mosaik.storage.snapshots.format import Header
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
 
+_WITH_GROUP_SETTINGS = (
+    Configuration,
+    Envelope,
+    Header,
+    LogHeader,
+    LogMetadata,
+    Raft,
+    SnapshotAvailable,
+)
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {}
+APPENDED: dict[type[msgspec.Struct], list[str]] = {
+    **{each: [", dropped_voters=0"] for each in _WITH_GROUP_SETTINGS},
+    GroupReport: [", unconnected=[]"],
+    OperatorRequest: [", known_notices=[]"],
+    StatusReply: [", unconnected=[]"],
+    StatusRequest: ["wants_notices=False"],
+}
 #: The protocols of 0.12, which the previous release lists only to refuse them, and a key in 0.14's tables.
 REMOVED = {
     '"mosaik/clients/2"',

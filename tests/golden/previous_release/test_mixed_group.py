@@ -1,6 +1,9 @@
-"""The fencing tokens of a group in memory that has a member of the previous release."""
+"""A group that has a member of the previous release: its fencing tokens, and its newer problems."""
 
 import asyncio
+import json
+import subprocess
+import sys
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, chdir, suppress
 from functools import partial
@@ -95,3 +98,51 @@ async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(
             await start([(first, proposer), (second, others), (last, others)])
             await until(partial(has_more_tokens_than, earlier), TIMEOUT)
         assert tokens() == sorted({*tokens()})
+
+
+async def status_by(release: Path, node: ClusterNode, *options: str) -> list[str]:
+    """Return the codes of the problems that a release's `mosaik status` shows. It must succeed."""
+    config = str(node.data_dir.with_suffix(".toml"))
+    program = *wrapper_of(release), sys.executable, "-m", "mosaik"
+    command = [*program, "status", "--json", "--config", config, *options]
+    report = json.loads(await asyncio.to_thread(subprocess.check_output, command))
+    return [each["code"] for each in report["problems"] if each["code"] != "ephemeral_store"]
+
+
+async def test_previous_release_is_not_told_of_a_dropped_voter_and_opens_its_record(
+    tmp_path: Path, previous: Path
+) -> None:
+    wait = "--wait", str(TIMEOUT)
+    cluster = Cluster(
+        tmp_path,
+        nodes=4,
+        consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
+        snapshots={"keep": 1},
+        wrapper=wrapper_of(Path()),
+    )
+    new, old, other, absent = cluster
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(cluster.kill)
+        await start((node, previous if node is old else ROOT) for node in cluster)
+        await lead(cluster, new)
+        await absent.stop(timeout=TIMEOUT)  # One of four voters is dropped at once.
+        assert await status_by(ROOT, new, *wait) == ["voters_dropped"]
+        assert await status_by(previous, new, *wait) == []
+        operator = await stack.enter_async_context(operator_of(cluster))
+        codes = {each.code for each in (await operator.status(old.address)).problems}
+        assert codes <= {"ephemeral_store"}
+
+        # Each release opens the log and the snapshot that the other has written with the count in them.
+        for node, release in (old, ROOT), (other, previous):
+            await operator.snapshot(node.address)
+            await node.stop(timeout=TIMEOUT)
+            await start([(node, release)])
+        await lead(cluster, other)
+        assert await status_by(previous, new, *wait) == []
+
+        # The dropped voter gets a snapshot from the previous release, and the problem ends.
+        await operator.snapshot(other.address)
+        await start([(absent, ROOT)])
+        await status_by(ROOT, new, *wait, "--voters", "4")
+        await lead(cluster, absent)
+        assert await status_by(ROOT, new, *wait) == []

@@ -282,6 +282,11 @@ async def test_unrelated_log_is_a_problem_in_the_status_until_its_group_is_joine
         async with node.join(group_of()) as old:
             await old.when().online()
             assert codes(group) == []
+        assert codes(group) == ["unserved_logs"]
+        closing = asyncio.create_task(group.close())
+        await asyncio.sleep(0)
+        assert codes(group) == [], "a node that stops ends its groups one after another"
+        await closing
     await node.stop()
     assert report.log is not None
     assert report.log.unserved == (old.id.hex(),)

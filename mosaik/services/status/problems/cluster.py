@@ -1,4 +1,4 @@
-"""The problems of the cluster: no quorum or leader, a split, a differing state, and catching up."""
+"""The problems of the cluster: its quorum, leader and size, a split, a differing state, and catching up."""
 
 import asyncio
 from collections.abc import Iterator
@@ -63,6 +63,13 @@ TEXTS: Final = {
         "One more failure loses the quorum: {available} of {voters} voters available.",
         "Restore or replace the missing voters before you stop another node.",
     ),
+    "voters_dropped": (
+        "warning",
+        "The group has shrunk to {voters} of {expected} voters, because the leader removed voters that were "
+        "absent.",
+        "Start the missing nodes, or add new ones. They become voters by themselves. To keep the group this "
+        "small, run `mosaik reconfigure max_voters={voters}`, or lower bootstrap_expect on every member.",
+    ),
     "zone_holds_quorum": (
         "warning",
         "The zone {zone} has {count} of the {voters} votes, so its loss would stop the group.",
@@ -90,6 +97,19 @@ TEXTS: Final = {
         "The group is split into clusters that hold different commands: {clusters}.",
         "They cannot be merged. Stop the clients, back up each cluster, and choose one. Stop all nodes "
         "of the others, run `mosaik log reset` on each, set bootstrap_expect, and start them again.",
+    ),
+    "stranded": (
+        "critical",
+        "This node holds the log of the cluster {own}, which has no leader, but the group now runs as the "
+        "cluster {other}. It was probably deleted and created again, or restored, without this node.",
+        "{caution}To discard this node's log, call `{leave}` and join again. Or stop the node, run "
+        "`mosaik log reset`, and start it again. Back the log up first if you may need its commands.",
+    ),
+    "stranded_peer": (
+        "warning",
+        "The node {node} is no member, because it holds the log of another cluster, which has no leader. "
+        "The group was probably deleted and created again, or restored, without that node.",
+        "See that node's own status. It can join once it has left its old cluster, or its log was reset.",
     ),
     "cluster_lost": (
         "critical",
@@ -164,6 +184,36 @@ def restore_problems(view: View) -> Iterator[Problem]:
             "accept commands on one disk, set bootstrap_expect to 1 on the leader, and restart it.",
         )
     yield waiting
+
+
+def size_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
+    """Yield a problem if the leader has dropped absent voters, and the group is smaller than intended."""
+    # The settings in force have no `bootstrap_expect`.
+    expected = min(running.config.consensus.bootstrap_expect or 1, running.settings.max_voters)
+    voters = len(view.configuration.voters)
+    if view.configuration.dropped_voters and voters < expected:
+        yield describe(TEXTS, "voters_dropped", voters=voters, expected=expected)
+
+
+def stranded_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
+    """Yield a problem if this node, or a peer of it, is left over from an earlier cluster of the group."""
+    core = running.port.core
+    if core is None:
+        return
+    if other := core.stranded_by():
+        leave, caution = "leave()", ""
+        if not core.is_deserted():
+            leave = "leave(end_cluster=True)"
+            caution = (
+                "If the other voters of this node's cluster are only down, start them instead. "
+            )
+        own = short(view.cluster_id)
+        yield describe(TEXTS, "stranded", own=own, other=short(other), leave=leave, caution=caution)
+    for peer in sorted(core.stranded_peers()):
+        entry = running.mesh.statuses.entry(peer)
+        yield describe(
+            TEXTS, "stranded_peer", peer.hex(), node=entry.label if entry else short(peer)
+        )
 
 
 def zone_problems(report: GroupReport) -> Iterator[Problem]:

@@ -47,8 +47,9 @@ def find_problems(
         found += access.local_problems(running)
         # It is not among `own_problems`, because a member of 0.14 takes an unknown code for ill health.
         found += store.place_problems(running)
-    # The remedy of a restored cluster's wait also ends its split, and loses nothing.
-    found.sort(key=lambda each: (each.severity != "critical", each.code != "awaiting_members"))
+    # Each of these explains a split, and its remedy also ends that split.
+    first = "awaiting_members", "stranded"
+    found.sort(key=lambda each: (each.severity != "critical", each.code not in first))
     return tuple(found)
 
 
@@ -87,6 +88,7 @@ def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:
 
 
 def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> Iterator[Problem]:
+    yield from cluster.stranded_problems(running, view)
     if view.suspects_loss:
         yield problem("majority_restarted")
     if report.online and cluster.awaits_vote(running):
@@ -101,10 +103,13 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         yield problem("not_bootstrapped", progress=progress)
         return
     voters = [member for member in report.members if member.role == "voter"]
+    foreign = core.foreign_members() if (core := running.port.core) is not None else {}
     available = [
         voter
         for voter in voters
-        if voter.bonded and not is_disabled(running, view, bytes.fromhex(voter.peer))
+        if voter.bonded
+        and (peer := bytes.fromhex(voter.peer)) not in foreign
+        and not is_disabled(running, view, peer)
     ]
     needed = len(voters) // 2 + 1
     counts = {"available": len(available), "voters": len(voters), "needed": needed}
@@ -116,9 +121,11 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
             yield problem("catching_up", progress=cluster.catch_up_progress(report))
         if report.online:  # A member that is catching up may have an old configuration.
             yield from cluster.restore_problems(view)
+            yield from cluster.size_problems(running, view)
         if len(available) == needed < len(voters):
             yield problem("quorum_at_risk", None, **counts)
         yield from cluster.zone_problems(report)
+    yield from members.link_problems(running, report)
     yield from limits.limit_problems(each for each in report.limits if each.name not in NODE_LIMITS)
     yield from log_time.offset_problems(running)
     yield from idempotency.key_problems(running)

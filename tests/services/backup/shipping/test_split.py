@@ -7,6 +7,7 @@ import pytest
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.services.backup.service import describe_backup
 from mosaik.services.backup.shipping.shipper import Shipper
+from mosaik.services.leadership import _is_ready
 from mosaik.services.purge import backups
 from mosaik.services.purge.progress import report_purge
 from mosaik.services.status.build import describe_to_peer
@@ -35,7 +36,7 @@ async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
         report = await group.inspect()
         assert [each.code for each in report.problems] == [code]
         assert _find_obstacle(report, 3, 0) is None
-    assert describe_to_peer(replica_of(stray)).problems == ()
+    assert _is_ready(describe_to_peer(replica_of(stray)), 0)
     link_of(stray)._objects = remote.objects
     await add(leader)
     await until(lambda: not problems(stray))

@@ -1,0 +1,127 @@
+"""A member returns after its group was deleted and created again without it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from mosaik.cli.cluster.status import _find_obstacle
+from mosaik.consensus.membership import stranded
+from mosaik.errors import OutcomeUnknown
+from mosaik.machines import Counter
+from tests.planting import Change, edits
+from tests.services.status.reports import codes, report_with
+from tests.support.fakes import fast
+from tests.support.members import DISKLESS, Member, Members
+
+
+async def strand_one(members: Members, *, founders: int, is_written: bool = True) -> Member:
+    """Return a third voter that was down while so many of the others created the group again."""
+    first, second, absent = await members.form(3, consensus={"election_timeout": 1.0})
+    await absent.group.execute(Counter.Increment(100))
+    await absent.stop()
+    await first.group.remove(absent.peer)
+    await second.group.leave()
+    await first.group.leave(end_cluster=True)
+    members.voters = founders
+    await asyncio.gather(*(each.start() for each in (first, second)[:founders]))
+    if is_written:
+        await first.group.execute(Counter.Increment(1))
+    absent.join()
+    return absent
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+async def test_stranded_member_is_reported_on_both_sides_and_leaves(
+    members: Members, caplog: pytest.LogCaptureFixture, is_written: bool
+) -> None:
+    absent = await strand_one(members, founders=2, is_written=is_written)
+    report = await report_with(absent.group, lambda each: "no_quorum" in codes(each))
+    await report_with(absent.group, lambda each: "`leave()`" in each.problems[0].remedy)
+    assert "no_leader" not in codes(report)
+    assert "created again without this node" in caplog.text
+    for member in (each for each in members if each is not absent):
+        report = await report_with(member.group, codes)
+        assert [(it.code, it.peer) for it in report.problems] == [
+            ("stranded_peer", absent.peer.hex())
+        ]
+        assert _find_obstacle(report, 2, 0) is None
+    await absent.group.leave()
+    await absent.start()
+    assert await absent.group.query(Counter.Value()) == int(is_written)
+    for member in members:
+        await report_with(member.group, lambda each: not {*codes(each)} - {"ephemeral_store"})
+
+
+async def test_stranded_member_whose_cluster_may_still_have_a_quorum_needs_end_cluster(
+    members: Members,
+) -> None:
+    absent = await strand_one(members, founders=1)
+    await report_with(absent.group, lambda each: "end_cluster=True" in each.problems[0].remedy)
+    with pytest.raises(OutcomeUnknown, match="end_cluster=True"):
+        await absent.group.leave()
+    await absent.group.leave(end_cluster=True)
+    await absent.start()
+    assert await absent.group.query(Counter.Value()) == 1
+
+
+async def test_voter_without_a_quorum_keeps_its_log_unless_another_cluster_runs(
+    members: Members,
+) -> None:
+    alone, *others = await members.form(3, DISKLESS)
+    for each in others:
+        each.node.crash()
+    await alone.group.when().offline()
+    with pytest.raises(OutcomeUnknown):
+        await alone.group.leave(end_cluster=True)
+    assert "stranded" not in codes(await alone.group.inspect())
+
+
+async def test_voter_whose_cluster_only_holds_an_election_is_removed_as_usual(
+    members: Members,
+) -> None:
+    other = await members.start(DISKLESS)
+    await other.group.execute(Counter.Increment(1))
+    voters = [await members.add(DISKLESS, consensus=fast(bootstrap_expect=5)) for _ in range(5)]
+    members.world.hub.isolate(other.peer)
+    await asyncio.gather(*(each.start() for each in voters))
+    await voters[0].group.execute(Counter.Increment(1))
+    members.world.hub.heal()
+    leader, leaver, stayer, *_ = sorted(voters, key=lambda each: not each.group.is_leader)
+    await report_with(leaver.group, lambda each: "split_cluster" in codes(each))
+    leader.node.crash()
+    await leaver.group.when().offline()
+    await leaver.group.leave(end_cluster=True)
+    await stayer.group.execute(Counter.Increment(1))
+    assert leaver.peer.hex() not in [each.peer for each in (await stayer.group.inspect()).members]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("change", "test"),
+    [
+        (
+            edits(stranded.may_leave, "is_deserted(core)", "True"),
+            test_stranded_member_whose_cluster_may_still_have_a_quorum_needs_end_cluster,
+        ),
+        (
+            edits(stranded.may_leave, "bool(stranded_by(core)) and ", ""),
+            test_voter_without_a_quorum_keeps_its_log_unless_another_cluster_runs,
+        ),
+        (
+            edits(stranded.stranded_by, "has_majority(voters, present)", "False"),
+            test_voter_whose_cluster_only_holds_an_election_is_removed_as_usual,
+        ),
+    ],
+)
+async def test_planted_bug_that_lets_a_needed_voter_go_is_detected(
+    members: Members,
+    monkeypatch: pytest.MonkeyPatch,
+    change: Change,
+    test: Callable[[Members], Awaitable[None]],
+) -> None:
+    change.plant(monkeypatch)
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        await test(members)
