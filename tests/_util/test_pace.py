@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from typing import Final
@@ -59,7 +60,7 @@ class Model:
         for index in range(self._index + 1, last + 1):
             self._free_at = max(self._free_at, self.now + self.round_trip / 2) + self.cost
             at = self._free_at + self.round_trip / 2
-            heappush(self._events, (at, next(self._order), lambda index=index: finish(index)))
+            heappush(self._events, (at, next(self._order), partial(finish, index)))
         self._index = last
 
     def run(self, seconds: float) -> None:

@@ -49,9 +49,8 @@ class Lanes:
             if not self.in_flight:
                 # What delayed the last batch need not delay the next.
                 self.pace.latency = self.pace.expected = 0.0
-        if request.source is SHARED:
-            lane = self.front
-        elif (lane := self.by_source.get(request.source)) is None:
+        lane = self.front if request.source is SHARED else self.by_source.get(request.source)
+        if lane is None:
             lane = self.by_source[request.source] = Lane()
             lane.source = request.source
         lane.append(request)
