@@ -15,9 +15,12 @@ each of several flooding senders claim the same time.
 
 **The window shrinks** only on evidence that commands are slow: a long spread, or a long time per log entry
 since the previous batch. Two batches in a row must show that, because a pause of the disk or of the process
-lengthens the times of only one batch.
+lengthens the times of only one batch. After slow commands, quick ones may only double the window for a while,
+because callers often alternate between the two.
 
-**A long round trip** needs more than `HORIZON` in flight, or else the group would be idle for most of it.
+**A long round trip** needs more than `HORIZON` in flight, or else the group would be idle for most of it. The
+shortest latency so far counts as the round trip, since the others include waiting. If the group stays idle
+although the window is full, the round trip itself has become longer, and is taken anew.
 
 **A command is late** if too little of its timeout is left for an answer. If late commands were sent, an
 overloaded sender would send only commands that time out in flight. The expected latency is the lower one of
@@ -42,6 +45,8 @@ _VALID_FOR: Final = 2.0
 _RESOLUTION: Final = 0.02
 #: The round trips of work that may be in flight, if that is more than `HORIZON`.
 _ROUND_TRIPS: Final = 1.5
+#: The group counts as idle if it has worked for less than this fraction of a batch's latency.
+_IDLE_BELOW: Final = 0.6
 
 
 class Timing:
@@ -67,14 +72,16 @@ class Pace:
     Attributes:
         limit: The most commands that it may have in flight.
         latency: The seconds that the latest batch took.
-        expected: The seconds that the next one is expected to take, or 0. The sender may reset both.
-        round_trip: The fewest seconds that any batch took besides its spread. The sender resets it to
-            infinity when it turns to another member.
+        expected: The seconds that the next one is expected to take, or 0.
     """
 
     def __init__(self) -> None:
-        self.limit, self.latency, self.expected, self.round_trip = _INITIAL, 0.0, 0.0, inf
+        self.limit, self.latency, self.expected = _INITIAL, 0.0, 0.0
         self._valid_until = inf
+        #: The seconds of a batch that waits for no other, and since when the group is idle at a full window.
+        self._round_trip = self._idle_since = inf
+        #: The most that the window may grow to after slow commands, and until when.
+        self._ceiling, self._ceiling_until = inf, -inf
         #: When the previous batch finished, its last log index, and the largest window that it allowed.
         self._finished_at, self._finished_index, self._allowed = -inf, 0, 0.0
 
@@ -82,6 +89,10 @@ class Pace:
         """Lower a high limit that no recent batch has confirmed. The next commands may be slower."""
         if self.limit > _INITIAL and time.monotonic() > self._valid_until:
             self.limit = _INITIAL
+
+    def rest(self) -> None:
+        """Note that the sender has no command left. What delayed its last batch need not delay the next."""
+        self.latency = self.expected = 0.0
 
     def is_late(self, left: float, timeout: float) -> bool:
         """Return True if a command should not be sent with only ``left`` seconds of its ``timeout``.
@@ -95,22 +106,41 @@ class Pace:
         now, count = time.monotonic(), batch.count
         self.latency = now - batch.sent_at
         self.expected = min(self.latency, batch.earlier_latency)
-        self.round_trip = min(self.round_trip, self.latency - batch.spread)
-        horizon = max(HORIZON, _ROUND_TRIPS * self.round_trip)
+        entries = max(index - self._finished_index, count)
+        self._measure_round_trip(batch, entries, now)
+        horizon = max(HORIZON, _ROUND_TRIPS * self._round_trip)
         safe = horizon * max(
             batch.in_flight / max(self.latency, _RESOLUTION),
             (count - 1) / (batch.spread + _RESOLUTION),
         )
-        per_entry = min(now - self._finished_at, self.latency) / max(
-            index - self._finished_index, count
-        )
+        per_entry = min(now - self._finished_at, self.latency) / entries
         allowed = max(safe, horizon / max(batch.spread / count, per_entry, 1e-9))
         if now - self._finished_at < _RESOLUTION and batch.spread < _RESOLUTION:
             allowed = inf  # Between small batches, such times are only the jitter of the network.
-        if safe > self.limit:
-            self.limit = int(min(safe, MAX_INFLIGHT_COMMANDS))
-        elif (most := max(allowed, self._allowed)) < min(batch.in_flight, self.limit):
+        most = max(allowed, self._allowed)
+        if batch.spread >= _RESOLUTION and most < MAX_INFLIGHT_COMMANDS:
+            self._ceiling, self._ceiling_until = 2 * most, now + _VALID_FOR
+        grown = min(
+            safe, MAX_INFLIGHT_COMMANDS, self._ceiling if now < self._ceiling_until else inf
+        )
+        if grown > self.limit:
+            self.limit = int(grown)
+        elif most < min(batch.in_flight, self.limit):
             self.limit = max(int(most), MIN_INFLIGHT_COMMANDS)
         self._finished_at, self._finished_index, self._allowed = now, index, allowed
         if 2 * safe >= self.limit:
             self._valid_until = now + _VALID_FOR + self.latency
+
+    def _measure_round_trip(self, batch: Timing, entries: int, now: float) -> None:
+        """Update the round trip. The log has grown by ``entries`` since the previous batch."""
+        count, waited = batch.count, self.latency - batch.spread
+        self._round_trip = min(self._round_trip, waited)
+        # The group has also worked for other senders, in the proportion of their entries.
+        worked = batch.spread / max(count - 1, 1) * batch.in_flight * entries / count
+        is_full = count > 1 and 4 * batch.in_flight >= 3 * self.limit
+        if not is_full or worked >= _IDLE_BELOW * self.latency:
+            self._idle_since = inf
+        elif batch.sent_at >= self._idle_since:  # A single pause cannot have delayed both batches.
+            self._round_trip, self._idle_since = waited, inf
+        else:
+            self._idle_since = min(self._idle_since, now)

@@ -12,7 +12,6 @@ the results of a smaller frame arrive too close together to show what a command 
 """
 
 from collections.abc import Sequence
-from math import inf
 from typing import Final
 
 from mosaik._util.pace import Pace, Timing
@@ -58,6 +57,6 @@ class CommandsInFlight:
         return self._pace.is_late(batch.started + batch.timeout - now, batch.timeout)
 
     def clear(self) -> None:
-        """Forget the member. The window stays, because the commands cost as much through another one."""
-        self.count, self._pace.round_trip = 0, inf
-        self._pace.latency = self._pace.expected = 0.0
+        """Forget the latency, because nothing is in flight or queued, or the member is gone."""
+        self.count = 0
+        self._pace.rest()

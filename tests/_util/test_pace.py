@@ -108,6 +108,34 @@ def keeps_a_distant_group_busy(patch: pytest.MonkeyPatch) -> None:
     assert sender.done > 0.85 * 5000
 
 
+def opens_when_the_round_trip_becomes_longer(patch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(patch, 0.001)).flood()
+    model.run(1)
+    model.round_trip = 0.6
+    model.run(5)
+    sender.done = 0
+    model.run(5)
+    assert sender.done > 0.85 * 5000
+
+
+def does_not_take_a_pause_for_a_longer_round_trip(patch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(patch, 0.001)).flood()
+    model.run(1)
+    model.stall(3)
+    model.run(5)
+    assert max(sender.limits) < 300
+
+
+def opens_slowly_for_quick_commands_between_slow_ones(patch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(patch, 0.005)).flood()
+    model.run(2)
+    model.cost = 0.00005
+    model.run(1)
+    assert sender.pace.limit < 200
+    model.run(1.6)
+    assert sender.pace.limit > 2000
+
+
 def survives_a_pause_of_the_disk(patch: pytest.MonkeyPatch) -> None:
     sender = (model := Model(patch, 0.00004)).flood()
     model.run(0.5)
@@ -145,9 +173,18 @@ RULES: Final[dict[Callable[[pytest.MonkeyPatch], None], Change]] = {
     holds_a_horizon_of_work: edits(
         Pace.measure, "max(int(most), MIN_INFLIGHT_COMMANDS)", "self.limit"
     ),
-    stays_closed_for_very_slow_commands: edits(Pace.measure, "batch.spread + _RES", "_RES"),
+    stays_closed_for_very_slow_commands: edits(
+        Pace.measure, "(count - 1) / (batch.spread + _RES", "count / (_RES"
+    ),
     closes_for_slow_commands_that_arrive_one_by_one: edits(Pace.measure, ", per_entry,", ","),
-    keeps_a_distant_group_busy: edits(Pace.measure, "_ROUND_TRIPS * self.round_trip", "0"),
+    keeps_a_distant_group_busy: edits(Pace.measure, "_ROUND_TRIPS * self._round_trip", "0"),
+    opens_when_the_round_trip_becomes_longer: edits(
+        Pace._measure_round_trip, "not is_full", "True"
+    ),
+    does_not_take_a_pause_for_a_longer_round_trip: edits(
+        Pace._measure_round_trip, "batch.sent_at >= self._idle_since", "True"
+    ),
+    opens_slowly_for_quick_commands_between_slow_ones: edits(Pace.measure, "2 * most", "inf"),
     survives_a_pause_of_the_disk: edits(Pace.measure, "max(allowed, self._allowed)", "allowed"),
     gives_a_later_flood_an_equal_share: edits(Pace.measure, "(count - 1) /", "0 /"),
     stays_open_for_single_commands_beside_a_flood: edits(

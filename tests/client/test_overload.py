@@ -130,6 +130,17 @@ async def test_client_with_nothing_in_flight_sends_a_late_command(
         assert having(await outcomes_of(calls), int) == {0, 1, 2}
 
 
+async def test_idle_client_forgets_the_latency_of_its_slow_commands(members: Members) -> None:
+    machine = Journal(0.3)
+    member = await members.start(SERVING, machine=machine)
+    async with member.client(Journal()) as client:
+        await client.execute(0)
+        await client.execute(1)
+        machine.cost = 0.0
+        await asyncio.gather(client.execute(2, timeout=0.25), client.execute(3))
+    assert machine.numbers == [0, 1, 2, 3]
+
+
 async def test_late_part_of_execute_many_takes_all_later_parts_with_it(
     members: Members, monkeypatch: Patch
 ) -> None:

@@ -7,7 +7,8 @@ blocked thread is trusted like a task.
 
 A task may end or be cancelled before its call has finished. That call is *abandoned*, and counts from then
 on. Tasks that each make one call and end would still never be refused. So when abandoned calls have overdrawn
-the limit by `OVERDRAFT`, its owner trusts no task until there is room again.
+the limit by `OVERDRAFT`, its owner trusts no task until there is room again. Small calls and large ones
+overdraw separately, so that abandoned uploads do not shut out the small calls.
 """
 
 import asyncio
@@ -16,6 +17,8 @@ from typing import Any, Final
 
 #: The fraction of a limit by which abandoned calls may exceed it.
 OVERDRAFT: Final = 1 / 8
+#: The most encoded bytes of a small call.
+SMALL_CALL: Final = 16 * 1024
 #: True while a call is being started for a thread that waits for its result; see `mosaik.blocking`.
 is_blocking_call: Final = ContextVar("is_blocking_call", default=False)
 
@@ -31,16 +34,21 @@ class Account:
 
 
 class TrustedCalls:
-    """The calls that are presumed to be ``awaited``, and those that were ``abandoned`` since `forgive`."""
+    """The calls that are presumed to be ``awaited``, and their ``callers``."""
 
     def __init__(self) -> None:
         self.awaited: Final = Account()
-        self.abandoned: Final = Account()
+        self._abandoned: Final = Account(), Account()
         self.callers: Final[set[object]] = set()
 
     def forgive(self) -> None:
         """Note that the limit has room, although the abandoned calls count against it."""
-        self.abandoned.count = self.abandoned.size = 0
+        for each in self._abandoned:
+            each.count = each.size = 0
+
+    def abandoned(self, size: int) -> Account:
+        """Return the calls that were abandoned since `forgive`, and are like one of ``size`` bytes."""
+        return self._abandoned[size > SMALL_CALL]
 
     def may_trust(self) -> bool:
         """Return True if the current caller is a blocked thread, or a task without a trusted call."""
@@ -61,7 +69,7 @@ class TrustedCalls:
             self.callers.remove(caller)
             self.awaited.add(-count, -size)
             if call.cancelled() or not call.done():
-                self.abandoned.add(count, size)
+                self.abandoned(size).add(count, size)
 
         self.callers.add(caller)
         self.awaited.add(count, size)

@@ -5,8 +5,8 @@ Theory of operation
 The application, the clients, their renewals of leases and the etcd port each have an account, so that none of
 them can use up the room of the others. The library's own commands limit themselves.
 
-**Remote callers** are refused with `Offline` while their account is full, and retry. One that has no command
-waiting may fill it twice, so that the floods of other clients do not shut it out.
+**Remote callers** are refused with `Offline` while their account is full, and retry. A small call of one that
+has no command waiting may fill it twice, so that the floods of other clients do not shut it out.
 
 **The application is refused only what it does not await**; see `mosaik.replica.calls.trust`. That is tracked
 from half the limit on, so that callers who await do not leave the others without room.
@@ -16,7 +16,7 @@ from typing import Final
 from weakref import ref
 
 from mosaik.errors import Offline
-from mosaik.replica.calls.trust import OVERDRAFT, Account, TrustedCalls
+from mosaik.replica.calls.trust import OVERDRAFT, SMALL_CALL, Account, TrustedCalls
 from mosaik.replica.requests.footprint import Footprint
 from mosaik.replica.requests.request import Request
 
@@ -37,10 +37,13 @@ class Accounts:
         self._trusted: Final = TrustedCalls()
         self._footprint: Final = Footprint()
 
-    def admit_remote(self, account: Account, *, is_waiting: bool) -> None:
-        """Raise `Offline` if a remote caller's account is full. ``is_waiting``: it has commands queued."""
+    def admit_remote(self, account: Account, size: int, *, is_waiting: bool) -> None:
+        """Raise `Offline` if a remote caller's account has no room for a request of ``size`` bytes.
+
+        ``is_waiting`` says that the caller has other commands in the queue.
+        """
         memory = _REMOTE_RATIO * account.size + _REMOTE_COMMAND_BYTES * account.count
-        if memory >= (self.limit if is_waiting else 2 * self.limit):
+        if memory >= (self.limit if is_waiting or size > SMALL_CALL else 2 * self.limit):
             raise Offline(
                 f"not applied: the member is overloaded. {account.count} commands of clients are waiting "
                 f"there, and max_pending_bytes is {self.limit / 2**20:g} MiB. Retrying is safe"
@@ -62,9 +65,9 @@ class Accounts:
         requests = max(requests - len(trusted.callers), 0)
         memory = self._footprint.estimate(max(count, 0), max(size, 0), requests)
         has_room = memory < self.limit
-        if has_room and trusted.abandoned.count:
+        if has_room:
             trusted.forgive()
-        if 2 * (memory + trusted.awaited.size) >= self.limit and self._may_trust():
+        if 2 * (memory + trusted.awaited.size) >= self.limit and self._may_trust(request):
             trusted.trust(request.futures[0], len(request.payloads), request.size)
             request.is_open &= has_room  # The calls that join a request are not checked.
         elif has_room:
@@ -79,7 +82,7 @@ class Accounts:
                 request.commands,
             )
 
-    def _may_trust(self) -> bool:
-        abandoned = self._trusted.abandoned
+    def _may_trust(self, request: Request) -> bool:
+        abandoned = self._trusted.abandoned(request.size)
         overdraft = self._footprint.convert(abandoned.count, abandoned.size, abandoned.count)
         return overdraft < OVERDRAFT * self.limit and self._trusted.may_trust()

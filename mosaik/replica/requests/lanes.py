@@ -47,8 +47,7 @@ class Lanes:
         if not self.count:
             self.pace.expire()
             if not self.in_flight:
-                # What delayed the last batch need not delay the next.
-                self.pace.latency = self.pace.expected = 0.0
+                self.pace.rest()
         lane = self.front if request.source is SHARED else self.by_source.get(request.source)
         if lane is None:
             lane = self.by_source[request.source] = Lane()
@@ -91,6 +90,13 @@ class Lanes:
 
     def pop(self, lane: Lane) -> None:
         lane.popleft()
+        if not lane and lane is not self.front:
+            del self.by_source[lane.source]
+
+    def remove(self, lane: Lane, requests: set[Request]) -> None:
+        kept = [each for each in lane if each not in requests]
+        lane.clear()
+        lane.extend(kept)
         if not lane and lane is not self.front:
             del self.by_source[lane.source]
 
