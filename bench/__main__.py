@@ -70,7 +70,8 @@ def main(arguments: Sequence[str]) -> int:
         help="a Python with DBOS, for `tasks`",
     )
     parser.add_argument(
-        "--against", help="the commit of `applications`, `versus-etcd`, `records` and `keys`"
+        "--against",
+        help="the commit of `applications`, `versus-etcd`, `records`, `keys` and `overload`",
     )
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
@@ -116,6 +117,17 @@ def _add_part_options(parser: argparse.ArgumentParser, parts: Sequence[str]) -> 
             default=DEFAULT_ROWS,
             metavar="ROW",
             help="the rows of `versus-etcd`: %(choices)s",
+        )
+    if "overload" in parts:
+        from bench.overload.compare import ROWS as FLOODS
+
+        parser.add_argument(
+            "--floods",
+            nargs="+",
+            choices=FLOODS,
+            default=FLOODS,
+            metavar="ROW",
+            help="the rows of `overload`: %(choices)s",
         )
 
 
@@ -352,6 +364,14 @@ def _busy(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(busy.run(options.stores[-1], runs=options.runs)))
 
 
+def _overload(options: argparse.Namespace) -> Report:
+    from bench.overload.compare import run
+    from mosaik.cli.node.run import run_async
+
+    storage, seconds = options.stores[-1], 2 * options.seconds
+    return run_async(run(storage, options.floods, seconds=seconds, commit=options.against))
+
+
 def _stalls(options: argparse.Namespace) -> Report:
     from bench.stalls import compare as stalls
     from mosaik.cli.node.run import run_async
@@ -400,6 +420,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "many-groups": _many_groups,
     "monitoring": _monitoring,
     "busy": _busy,
+    "overload": _overload,
     "stalls": _stalls,
     "streams": _streams,
     "tasks": _tasks,

@@ -31,9 +31,11 @@ from bench.groups.relay import direct_routes
 from bench.groups.system import Workload
 from bench.groups.tables import tables
 from bench.load import ClosedLoop, Sample
+from bench.overload import compare as overload
+from bench.overload.producers import NUMBERS_PER_SOURCE
 from bench.processes import ClientFailed, NotRun
 from bench.report import ROOT, Report
-from tests.platforms import needs_linux
+from tests.platforms import needs_linux, needs_posix
 
 
 async def test_alternate_reverses_every_other_round_and_keeps_results_with_their_side() -> None:
@@ -299,3 +301,34 @@ def test_recovery_part_measures_every_step_and_reports_etcd_or_its_absence() -> 
     assert systems.count("mosaik") == 4
     assert systems.count("etcd") == (0 if "etcd: not run" in report["text"] else 4)
     assert "bench.applications" not in done.stderr
+
+
+@pytest.mark.parametrize("journal", [[1], [1, 2, 2], [2, 1]], ids=["lost", "repeated", "reordered"])
+def test_overload_audit_fails_unless_each_source_is_applied_once_and_in_order(
+    journal: list[int],
+) -> None:
+    overload.audit([1, 2], [1, NUMBERS_PER_SOURCE, 2, 3])
+    with pytest.raises(overload.AuditFailed):
+        overload.audit([1, 2], journal)
+
+
+async def test_overload_part_reports_failed_row_and_measures_the_next(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    result = overload._Result(1000, [500], None, {"client": [(0.1, True), (5.0, False)]})
+    measure = AsyncMock(side_effect=[overload.AuditFailed("1 is lost"), result])
+    monkeypatch.setattr(overload, "_measure", measure)
+    report = await overload.run("sqlite", ["first", "second"], seconds=1, commit=None)
+    flood, bystanders = cast("list[dict[str, object]]", report.data)
+    assert [*flood.values()] == ["second", "now", 1000, "50%", "1 of 2", "over 5"]
+    assert bystanders["client"] == "2,550 / 5,000, **1 failed**"
+    assert report.has_failed
+    assert "`first`, now: AuditFailed: 1 is lost" in report.text
+
+
+@needs_posix("env")
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_overload_part_passes_its_audit_after_a_short_flood() -> None:
+    report = await overload.run("sqlite", ["paced-feed/follower/slow"], seconds=3, commit=None)
+    assert not report.has_failed, report.text

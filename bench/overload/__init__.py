@@ -1,0 +1,1 @@
+"""Floods of commands, and what other callers get meanwhile."""
