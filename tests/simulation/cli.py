@@ -17,6 +17,7 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import progress_bar
 from tests.simulation import Scenario, SeedResult, Summary, run_seeds
 from tests.simulation.runner import (
+    MIN_FLOOD_COVERAGE,
     MIN_LEASE_COVERAGE,
     min_coverage,
     replay_command,
@@ -36,7 +37,7 @@ from tests.simulation.seeds import MIN_SEEDS
 
 
 class _Kind(NamedTuple):
-    """The options that select the kind of scenario. At most one is set, apart from the last three."""
+    """The options that select the kind of scenario. At most one is set, apart from the last four."""
 
     quorum_loss: bool
     upgrades: bool
@@ -47,6 +48,7 @@ class _Kind(NamedTuple):
     leases: bool
     witnesses: bool
     zones: bool
+    floods: bool
 
     def scenario(self, seed: int) -> Scenario:
         return scenario_for_seed(seed, **self._asdict())
@@ -90,6 +92,7 @@ class _Kind(NamedTuple):
     "--witnesses", is_flag=True, help="Use witness reads in every seed, not one in three."
 )
 @click.option("--zones", is_flag=True, help="Put the nodes into zones, and let learners depart.")
+@click.option("--floods", is_flag=True, help="Overload the group in every seed, not one in six.")
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
 @click.option("--faults", help="Comma-separated faults to inject (one seed only).")
@@ -129,6 +132,7 @@ def simulate(
     leases: bool,
     witnesses: bool,
     zones: bool,
+    floods: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -155,12 +159,15 @@ def simulate(
         leases,
         witnesses,
         zones,
+        floods,
     )
-    if sum(kind) - leases - witnesses - zones > 1:
+    if sum(kind) - leases - witnesses - zones - floods > 1:
         raise click.UsageError(
             "--quorum-loss, --upgrades, --coordination, --identities, --exceptions and --machine "
             "cannot be combined"
         )
+    if floods and (quorum_loss or coordination):
+        raise click.UsageError("--floods cannot be combined with --quorum-loss or --coordination")
     if trace or changes:
         if seed is None:
             raise click.UsageError(
@@ -190,6 +197,8 @@ def _run_many(
     minimums = min_coverage(kind.scenario(first))
     if kind.leases and not kind.quorum_loss:
         minimums = minimums | MIN_LEASE_COVERAGE
+    if kind.floods:
+        minimums = minimums | MIN_FLOOD_COVERAGE
     summary, started = Summary(minimums, replay), time.monotonic()
     with progress_bar("simulating", seeds, "seeds") as count:
         for result in run_seeds(kind.run, first, seeds, workers=workers):

@@ -26,6 +26,7 @@ from tests.simulation.simulation import Simulation
 __all__ = [
     "MIN_COORDINATION_COVERAGE",
     "MIN_COVERAGE",
+    "MIN_FLOOD_COVERAGE",
     "MIN_LEASE_COVERAGE",
     "MIN_MACHINE_COVERAGE",
     "MIN_UPGRADE_COVERAGE",
@@ -69,6 +70,7 @@ MIN_COVERAGE: Final = {
     "fault: deposed leader": 0.1,
     "recoveries beside clients": 0.1,
     "recoveries under full load": 0.1,
+    "flood: acknowledged": 1.0,
 }
 #: What a batch must also reach if all its seeds have read leases.
 MIN_LEASE_COVERAGE: Final = {
@@ -77,6 +79,16 @@ MIN_LEASE_COVERAGE: Final = {
     "leases checked: leader": 50.0,
     "leases checked: follower": 50.0,
     "confirmed: read lease": 0.5,
+}
+#: What a batch must also reach if all its seeds have floods.
+MIN_FLOOD_COVERAGE: Final = {
+    "flood: acknowledged": 20.0,
+    "flood: window narrowed": 0.3,
+    "flood: backlog overtaken": 0.3,
+    "flood: shed by a member": 0.3,
+    "flood: shed by a client": 0.3,
+    "flood: refused": 1.0,
+    "flood: outcome unknown": 1.0,
 }
 #: The same for seeds with upgrades.
 MIN_UPGRADE_COVERAGE: Final = {
@@ -169,10 +181,13 @@ def scenario_for_seed(
     witnesses: bool = False,
     zones: bool = False,
     identities: bool = False,
+    floods: bool = False,
 ) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
     rng = random.Random(seed)
     drawn = draw_scenario(rng, quorum_loss=quorum_loss, leases=leases, witnesses=witnesses)
+    if floods:
+        drawn = replace(drawn, floods=True)
     if zones:
         drawn = with_zones(drawn, rng)
     if identities:
@@ -267,13 +282,16 @@ def replay_command(
     )
     leases = scenario is not None and scenario.leases and not draw().leases
     witnesses = scenario is not None and scenario.witnesses and not draw().witnesses
-    draw = partial(draw, witnesses=witnesses)
+    floods = scenario is not None and scenario.floods and not draw().floods
+    draw = partial(draw, witnesses=witnesses, floods=floods)
     drawn = draw(upgrades=upgrades, coordination=coordination, machine=machine, leases=leases)
     words = [f"--seed {seed}"]
     if leases:
         words.append("--leases")
     if witnesses:
         words.append("--witnesses")
+    if floods:
+        words.append("--floods")
     if zones:
         words.append("--zones")
     if identities:

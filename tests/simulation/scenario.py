@@ -180,6 +180,7 @@ class Scenario:
         key_limit: Reuse idempotency keys that expire within seconds, with this many at most, and purge
             the group. With 0, keys have their default limits. See `with_keys`.
         recovers_under_load: Require recovery while the writes go on. See `under_load`.
+        floods: Offer more commands than the group can apply, now and then. See `workload.floods`.
     """
 
     nodes: int = 3
@@ -214,6 +215,7 @@ class Scenario:
     identities: bool = False
     key_limit: int = 0
     recovers_under_load: bool = False
+    floods: bool = False
 
     @property
     def has_map(self) -> bool:
@@ -316,6 +318,8 @@ def draw_scenario(
         drawn = with_keys(drawn, key_rng)
     load_rng = random.Random(f"load {copy.copy(rng).random()}")  # And this one.
     drawn = replace(drawn, recovers_under_load=load_rng.random() < 1 / 3 and not quorum_loss)
+    flood_rng = random.Random(f"floods {copy.copy(rng).random()}")  # And this one.
+    drawn = replace(drawn, floods=flood_rng.random() < 1 / 6 and not quorum_loss)
     return with_exceptions(drawn) if has_exceptions else drawn
 
 
@@ -392,6 +396,7 @@ def with_coordination(drawn: Scenario) -> Scenario:
         drawn,
         coordination=True,
         key_limit=0,
+        floods=False,
         exceptions=False,
         faults={**faults, **CLIENT_FAULTS},
         think_seconds=0.4,

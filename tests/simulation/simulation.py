@@ -18,6 +18,7 @@ A run has three phases:
 With `Scenario.coordination` the clients are processes of their own, which suffer faults too
 (`workload.coordination`). With `Scenario.machine` the group runs a `Machine` (`workload.box_office`).
 With `Scenario.key_limit`, further callers reuse idempotency keys and purge the group (`workload.keys`).
+With `Scenario.floods`, producers offer more commands than the group can apply (`workload.floods`).
 
 Safety properties (`checks`) are checked in every phase: after each step of a consensus core, before
 and after each write to disk, and on each response to a client.
@@ -46,6 +47,7 @@ from tests.simulation.workload.box_office import OfficeWorkload
 from tests.simulation.workload.clients import Clients
 from tests.simulation.workload.companion import Companion
 from tests.simulation.workload.coordination import CoordinationWorkload
+from tests.simulation.workload.floods import Floods
 from tests.simulation.workload.keys import KeyWorkload
 from tests.simulation.workload.pending_calls import PendingCalls
 from tests.simulation.workload.readers import Readers
@@ -106,6 +108,7 @@ class Simulation:
         self.quorum_loss: Final = QuorumLoss(self.world, self.faults, self.operator, self.clients)
         self._rollout: Final = Rollout(self.world, self.faults)
         self._broken_code: Final = BrokenCode(self.world, self.faults)
+        self._floods: Final = Floods(self.world, self.faults)
         self._fault_phase_start = 0.0
         self._fault_phase_end: float | None = None
 
@@ -127,6 +130,7 @@ class Simulation:
                 self._finish_machine()
             else:
                 self._run_recovery_phase()
+            self._floods.check()
         return self
 
     @property
@@ -158,6 +162,8 @@ class Simulation:
             self.clients.start(scenario.clients)
         if scenario.key_limit:
             self._keys.start()
+        if scenario.floods:
+            self._floods.start()
         self.faults.start()
         if scenario.leases:
             Readers(world, self.faults).start()
@@ -183,6 +189,7 @@ class Simulation:
             world.run_for(_POLL_SECONDS)
         self._fault_phase_end = world.now
         self._keys.active = False
+        self._floods.stop()
 
     def _has_reached_minimums(self) -> bool:
         scenario = self.scenario

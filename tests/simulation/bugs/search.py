@@ -65,6 +65,7 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
             witnesses=bug.witnesses,
         ),
         corrupt_tails=bug.corrupt_tails,
+        floods=False,
     )
     if not bug.witnesses:
         drawn = without_witnesses(drawn)
@@ -72,7 +73,7 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
     if not bug.snapshots:
         drawn = replace(drawn, snapshot_entries=0)
     if not bug.faults and bug.clients is None:
-        return drawn  # what `make simulate` runs, except for the workers and the reuse of keys
+        return drawn  # what `make simulate` runs, except for workers, floods and the reuse of keys
     return replace(
         drawn,
         faults={**drawn.faults, **bug.faults},

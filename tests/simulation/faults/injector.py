@@ -135,10 +135,15 @@ class FaultInjector:
                 client.loop.resume()
             client.start()
 
+    def inject(self, name: str) -> None:
+        """Inject a fault now, if its budget allows it and injection has not stopped."""
+        if self.active:
+            self._faults[name](partial(self._record, name))
+
     def _schedule(self, name: str, mean_seconds: float) -> None:
         def inject() -> None:
             if self.active:
-                self._faults[name](partial(self._record, name))
+                self.inject(name)
                 self._schedule(name, mean_seconds)
 
         self._world.scheduler.after(1.0 + self._world.draw_fault_delay(mean_seconds), inject)

@@ -87,6 +87,7 @@ class BoxOffice(Machine, tasks=[deliver]):
     def _serve(self, call: Call) -> int:
         """Return a new token. A sale also starts a timer for the action ``later``."""
         run, node = _process()
+        run.charge_command()
         token = run.entropy.getrandbits(31)
         run.office(node.cluster_id).runs[self.context.cursor] = self._describe_run(token, call.tip)
         action = action_of(call.action, token, is_timer=call.request == 0)

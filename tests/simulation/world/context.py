@@ -35,6 +35,8 @@ class RunContext:
         entropy: The source of randomness for the code under test. It is separate from `rng`, so that
             a new draw in the library does not shift the simulator's draws.
         key_rng: The source of the choices that only a run with `Scenario.key_limit` makes.
+        flood_rng: The same for `Scenario.floods`.
+        command_seconds: The CPU time that a command takes. Only a flood raises it above 0.
         keys: What replicas and callers have made of idempotency keys in such a run.
         key_value: What the group has done, in a scenario with `Scenario.coordination`.
         addresses: The address of every node, in order of creation.
@@ -44,7 +46,7 @@ class RunContext:
         trace_hooks: Called with each line of the trace.
         on_migration_part: Called when a leader appends a part of a `Machine`'s migration.
         on_deposed_leader_resumed: Called when a leader wakes up that does not know of its successor.
-        blocked_seconds: The total of all calls of `block`.
+        blocked_seconds: The total of all calls of `block` and `charge_command`.
         busy_seconds: The part of that which used the CPU.
     """
 
@@ -56,6 +58,8 @@ class RunContext:
         self.scheduler: Final = Scheduler()
         self.ledger: Final = Ledger(ignored)
         self.key_rng: Final = random.Random(f"keys {seed}")
+        self.flood_rng: Final = random.Random(f"floods {seed}")
+        self.command_seconds = 0.0
         self.keys: Final = KeyChecker(self.ledger)
         has_drift = "clock drift" in self.scenario.faults or self.scenario.leases
         max_clock_rate = self.scenario.clock_rates[1] if has_drift else 1.0
@@ -103,6 +107,15 @@ class RunContext:
         self.busy_seconds += seconds * uses_cpu
         loop.pause()
         self.scheduler.after(seconds, loop.resume)
+
+    def charge_command(self) -> None:
+        """Let the command that is running take `command_seconds` of its process's time."""
+        if seconds := self.command_seconds:
+            loop = self.scheduler.current_loop
+            assert isinstance(loop, VirtualLoop)
+            self.blocked_seconds += seconds
+            self.busy_seconds += seconds
+            loop.work(seconds)
 
     def run_for(self, seconds: float) -> None:
         """Advance virtual time.

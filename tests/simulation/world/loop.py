@@ -66,7 +66,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self.executor_seconds = _EXECUTOR_SECONDS
         self.dead = False
         self._on_error = on_error
+        #: The events that wait while the process is paused or has `work` to finish.
         self._deferred: list[Callable[[], None]] | None = None
+        self._is_paused = False
+        self._busy_until = 0.0
         self._tasks: dict[asyncio.Task[Any], None] = {}
         #: The hardware clock read `_base_time` at virtual time `_base_now`, and runs at `_rate`.
         self._base_now, self._base_time, self._rate = scheduler.now, scheduler.now, 1.0
@@ -248,8 +251,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def pause(self) -> None:
         """Pause the process, as SIGSTOP does. Its events are queued until `resume`."""
+        self._is_paused = True
         if self._deferred is None:
             self._deferred = []
+
+    def work(self, seconds: float) -> None:
+        """Queue the process's events for this much longer. It is busy then, but it is not paused."""
+        self._busy_until = max(self._busy_until, self.scheduler.now) + seconds
+        if self._deferred is None:
+            self._deferred = []
+        self.scheduler.at(self._busy_until, self._run_deferred)
 
     def suspend(self) -> None:
         """Pause the process and stop its monotonic clock, as when its machine sleeps."""
@@ -261,18 +272,24 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         if self._stopped_at is not None:
             self._slept = self._hardware_time() - self._stopped_at
             self._stopped_at = None
+        self._is_paused = False
+        self._run_deferred()
+
+    def _run_deferred(self) -> None:
+        if self._is_paused or self.scheduler.now < self._busy_until:
+            return
         deferred, self._deferred = self._deferred or [], None
         for event in deferred:
             self.scheduler.soon(event)
 
     @property
     def is_paused(self) -> bool:
-        return self._deferred is not None
+        return self._is_paused
 
     def kill(self) -> None:
         """Kill the process. Its tasks are unwound, and no further callback runs."""
         self.dead = True
-        self._deferred = None
+        self._deferred, self._is_paused = None, False
         with self.as_running():
             for task in list(self._tasks):
                 _unwind(task)

@@ -64,6 +64,9 @@ _UPLOAD_RATES: Final = (1_000, 5_000, 64 << 20)
 _THREAD_SECONDS: Final = (0.0005, 0.0005, 0.005, 0.02)
 #: With real clients, the virtual seconds between the two joins of a restart. Each restart draws one.
 _JOIN_GAPS: Final = (0.0, 0.0, 0.5, 2.0)
+#: With floods, a fraction of the processes has a ``max_pending_bytes`` that holds only some tens of calls.
+_LITTLE_MEMORY_RATE: Final = 0.3
+_LITTLE_MEMORY_BYTES: Final = 16 * 1024
 _FIRST_GROUP: Final = GroupConfig(
     GroupKey.from_secret("the group that a simulated node joins first"),
     ConsensusConfig(),
@@ -437,11 +440,13 @@ class SimNode(MonitoredNode):
             leadership=Observer() if self.observer else None,
             auto_upgrade=self.auto_upgrade,
         )
-        if not scenario.key_limit:
-            return config
-        return replace(
-            config, idempotency_period=KEY_PERIODS[1], max_idempotency_keys=scenario.key_limit
-        )
+        if scenario.key_limit:
+            config = replace(
+                config, idempotency_period=KEY_PERIODS[1], max_idempotency_keys=scenario.key_limit
+            )
+        if scenario.floods and self._context.flood_rng.random() < _LITTLE_MEMORY_RATE:
+            config = replace(config, max_pending_bytes=_LITTLE_MEMORY_BYTES)
+        return config
 
     def _on_terminated(self, loop: VirtualLoop, _: object) -> None:
         if self.loop is not loop or self.terminated:

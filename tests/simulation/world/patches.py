@@ -32,6 +32,7 @@ from mosaik.storage.framework.pool import Store
 from mosaik.storage.framework.store import EngineStore
 from mosaik.transport import multiplex
 from tests.simulation.world.context import RunContext
+from tests.simulation.world.flood_monitor import flood_patches
 from tests.simulation.world.key_monitor import key_patches
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.office_monitor import OfficeMonitor
@@ -129,6 +130,8 @@ def patch_system(
         patches.append((router, "_CARRY", _CARRY_SECONDS))
     if context.scenario.key_limit:
         patches += key_patches(context)
+    if context.scenario.floods:
+        patches += flood_patches(context)
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
     random_state, disabled_level = random.getstate(), logging.root.manager.disable
     workers = dict(writer.workers)
