@@ -74,6 +74,8 @@ def _scenario_changes(bug: SimulatedBug) -> str:
         changes.append("`--leases`")
     if bug.witnesses:
         changes.append("`--witnesses`")
+    if bug.scenario is not None and bug.scenario.floods:
+        changes.append("`--floods`")
     if bug.keys:
         changes.append("reused keys")
     if bug.exceptions:
