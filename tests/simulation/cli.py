@@ -197,7 +197,7 @@ def _run_many(
     minimums = min_coverage(kind.scenario(first))
     if kind.leases and not kind.quorum_loss:
         minimums = minimums | MIN_LEASE_COVERAGE
-    if kind.floods:
+    if kind.floods and not kind.machine:  # Its clients shed too rarely for a minimum.
         minimums = minimums | MIN_FLOOD_COVERAGE
     summary, started = Summary(minimums, replay), time.monotonic()
     with progress_bar("simulating", seeds, "seeds") as count:
