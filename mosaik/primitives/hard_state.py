@@ -39,6 +39,13 @@ class LogId(NamedTuple):
         return Cursor(self.term, self.index)
 
 
+class CommitHint(NamedTuple):
+    """The last entry that a replica knew to be committed in a cluster; see `mosaik.replica.loading`."""
+
+    cluster_id: bytes = b""
+    entry: LogId = LogId()
+
+
 class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
     """What a replica needs to know about the log entries that a snapshot replaces (thesis §5.1).
 

@@ -68,6 +68,7 @@ class GroupState:
             is known after a restart without a quorum.
         leading_term: The term that this node leads, once it has been online in it; otherwise 0.
         online: True if a leader is known and this node has caught up; see `When.online`.
+        loaded: True if weak queries may see the state; see `mosaik.replica.loading`.
         voter: True if this node is a voter in the committed configuration.
         first_online_at: The loop time at which this node first came online.
         has_been_ready: True once this node has been online without waiting for a vote.
@@ -91,6 +92,7 @@ class GroupState:
         self.leader: Watch[PeerId | None] = Watch(None)
         self.leading_term: Watch[int] = Watch(0)
         self.online: Watch[bool] = Watch(value=False)
+        self.loaded: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
         self.first_online_at = inf
         self.has_been_ready = False
@@ -123,6 +125,7 @@ class GroupState:
         self.leader.end(error)
         self.leading_term.end(error)
         self.online.end(error)
+        self.loaded.end(error)
         self.voter.end(error)
         self.applied.end(error)
         self.log.end(error)
@@ -157,6 +160,7 @@ class StatePublisher:
         self._leader: Replica | None = None
         #: The node is online once it has applied this index. 0 while it has no usable leader.
         self._catch_up_index = 0
+        self._loaded_from = inf
         #: The term in which this node is the leader, online or not; otherwise 0.
         self._elected_term = 0
         self._is_suspended = False
@@ -257,6 +261,11 @@ class StatePublisher:
         """Raise the commit index to ``index``, which is known to be committed before the core learns that."""
         self._state.commit_index = max(self._state.commit_index, index)
 
+    def load_until(self, index: float) -> None:
+        """Report the state as loaded whenever it has reached ``index``."""
+        self._loaded_from = index
+        self._state.loaded.set(self._state.applied.value >= index)
+
     def on_applied(self, index: int, machine_version: int) -> None:
         self._activity.counters.entries_applied += index - self._state.applied.value
         self._apply_timer.finish(index)
@@ -271,6 +280,8 @@ class StatePublisher:
         if machine_version != state.machine_version.value:
             state.machine_version.set(machine_version)
         state.applied.set(Index(index))
+        if state.loaded.value != (index >= self._loaded_from):
+            state.loaded.set(index >= self._loaded_from)
         if not state.online.value or index < self._catch_up_index:
             self._update_online()
 

@@ -50,6 +50,7 @@ from tests.simulation.workload.coordination import CoordinationWorkload
 from tests.simulation.workload.floods import Floods
 from tests.simulation.workload.keys import KeyWorkload
 from tests.simulation.workload.pending_calls import PendingCalls
+from tests.simulation.workload.loading import check_loading
 from tests.simulation.workload.readers import Readers
 from tests.simulation.workload.sessions import SessionClients
 from tests.simulation.workload.workers import Workers
@@ -254,6 +255,7 @@ class Simulation:
     # -- NodeListener -------------------------------------------------------------------------------
 
     async def on_joined(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
+        check_loading(self.world, node, group)
         if self.scenario.companion:
             Companion(self.world, node)
         if self.scenario.has_map:

@@ -3,6 +3,8 @@
 A reopened store may lack entries that the process has applied. The rules of `corrupt_tail` bring such an
 entry back if a member has it. The replica stops if no member has it, or if a leader would replace it. A
 leader may do that if it was elected by voters that restarted on rolled-back stores.
+
+The same holds for the entry that a restarted member applies because it remembers that it was committed.
 """
 
 from mosaik.consensus.inputs import RecoveredState
@@ -16,7 +18,8 @@ from mosaik.primitives.membership import Replica
 def on_start(core: Core, recovered: RecoveredState) -> None:
     """Remember the last applied entry. Raise `ClusterLost` if it is lost already."""
     if recovered.applied.index:
-        members = recovered.applied_metadata.configs[-1][1].members
+        configs = recovered.applied_metadata.configs  # A suspect tail may have taken them all.
+        members = configs[-1][1].members if configs else ()
         core.applied.entry = recovered.applied
         core.applied.members = frozenset(each.replica.peer for each in members) - {core.me.peer}
         if recovered.applied.index > core.log.last_index:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
+from math import inf
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from mosaik.consensus.effects import Persist
 from mosaik.errors import Offline
 from mosaik.groups.group import Group
 from mosaik.machines import ApplyContext, Map
+from mosaik.primitives.hard_state import CommitHint
 from mosaik.primitives.session_header import SessionHeader
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.replay.executor import ReplayExecutor
@@ -21,6 +23,7 @@ from mosaik.replica.bonds.connection import SharedConnection
 from mosaik.replica.calls.results import AppliedRange, Consistency, Pending
 from mosaik.replica.driver import Driver
 from mosaik.replica.log.io import LogIO, WriteOutcome
+from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.log.repair_fetch import RepairFetcher
 from mosaik.replica.requests.outcomes import InFlight
 from mosaik.replica.requests.owner import Requests
@@ -155,6 +158,29 @@ def failure_does_not_cancel_later_commands(patch: pytest.MonkeyPatch) -> None:
 def forwarded_command_is_resent_after_disconnect(patch: pytest.MonkeyPatch) -> None:
     """A broken link is treated as a graceful shutdown, so a command is applied twice."""
     patch.setattr(InFlight, "on_disconnected", InFlight.on_goodbye)
+
+
+@bug(Property.LOADED_READ, seeds=5)
+def weak_read_does_not_wait_for_the_replay(patch: pytest.MonkeyPatch) -> None:
+    """A member answers as soon as it knows how far its log is committed."""
+
+    def load_until(reads: ReadQueue, index: float) -> None:
+        original(reads, index if index == inf else 0)
+
+    original = ReadQueue.load_until
+    patch.setattr(ReadQueue, "load_until", load_until)
+
+
+@bug(Property.LOADED_READ, seeds=10)
+def commit_hint_is_written_only_once(patch: pytest.MonkeyPatch) -> None:
+    """A restarted member answers from the state with which it first caught up."""
+
+    def remember(opened: OpenedLog, hint: CommitHint) -> None:
+        if not opened.store.commit_hint(opened.identity.group).entry.index:
+            original(opened, hint)
+
+    original = OpenedLog.remember
+    patch.setattr(OpenedLog, "remember", remember)
 
 
 @bug(Property.WEAK_READ, seeds=10)

@@ -88,6 +88,7 @@ class Property(StrEnum):
     WATCH = "Watcher Sees Every Event Once"
 
     # Checked at all times.
+    LOADED_READ = "Weak Read Sees a Loaded State"
     JUSTIFIED_STOP = "Replica Stops Only If It Must"
     NO_BUG_REPORTED = "No Internal Error"
 

@@ -169,6 +169,8 @@ class World(RunContext):
             for each in self.nodes if view.commit_index != before.commit_index else [node]:
                 if each.loop is not None and not each.terminated:
                     check_lease(self.ledger, each, each.loop.lease_time())
+        if view.catch_up_index:
+            node.disk.loaded.setdefault(view.cluster_id, view.catch_up_index)
         if view.is_leader:
             self.key_value.on_leading(view.term, self.now)
         position = f"t{view.term} i{view.last_index} c{view.commit_index}"

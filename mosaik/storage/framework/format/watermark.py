@@ -18,6 +18,9 @@ Marks lag behind the acknowledgements, so that a commit needs no second sync.
 sync, when the writer is idle or the oldest one has waited `MAX_LAG` seconds. A mark that is too low
 only detects less. A mark that is too high would cause a false alarm, so it is lowered durably
 *before* a transaction that removes entries below it.
+
+A log's slot also has its `CommitHint`, which shares the marks' sync. The store only keeps it, and checks
+nothing against it. mosaik 0.15 ignores these bytes, and writes zeros in their place.
 """
 
 import errno
@@ -33,7 +36,7 @@ from mosaik._system.files import OPEN_FILES_ARE_PINNED, open_file, read_at, writ
 from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import rename_synced, sync_data, sync_directory, sync_file
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch, StorageUnavailable
-from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.hard_state import CommitHint, LogId
 
 #: The version of the watermark's own format.
 FORMAT: Final = 1
@@ -51,6 +54,8 @@ _SLOT: Final = struct.Struct(">IBxxxQ")  # Checksum, kind, sequence number.
 _HEADER_BODY: Final = struct.Struct(">4sH16sB16xBQQ")
 # Log key, term, index, checksum, revision.
 _LOG_BODY: Final = struct.Struct(">32sQQIQ")
+# After that: the hint's cluster id, term, index and checksum.
+_HINT: Final = struct.Struct(">32sQQI")
 _MAGIC: Final = b"MSKW"
 _EMPTY: Final = bytes(SLOT_SIZE)
 #: No slot is written this often. A slot with such a number is corrupt, and could not be superseded.
@@ -115,7 +120,7 @@ class _Pair:
 
 
 class Watermark:
-    """An open watermark file. Only one thread at a time may use it."""
+    """An open watermark file. Only one thread at a time may use it, except for `set_hint`."""
 
     def __init__(self, path: Path, descriptor: int, pairs: list[_Pair], header: Header) -> None:
         self.path = path
@@ -126,6 +131,9 @@ class Watermark:
         self._free: list[_Pair] = []
         self._pending: dict[bytes, Mark] = {}
         self._pending_since = 0.0
+        self._hints: dict[bytes, CommitHint] = {}
+        #: The hints that have not been written. Another thread may add to them at any time.
+        self._new_hints: Final[dict[bytes, CommitHint]] = {}
         self._committed = False
         self._unsynced = self._sync_failed = False
         self._count = len(pairs)
@@ -140,6 +148,8 @@ class Watermark:
         log, term, index, checksum, revision = _LOG_BODY.unpack_from(pair.body)
         self._logs[log] = pair
         self._marks[log] = Mark(LogId(term, index, checksum), revision)
+        cluster_id, term, index, checksum = _HINT.unpack_from(pair.body, _LOG_BODY.size)
+        self._hints[log] = CommitHint(cluster_id, LogId(term, index, checksum))
 
     @classmethod
     def create(cls, path: Path, header: Header) -> Self:
@@ -222,6 +232,14 @@ class Watermark:
             self._pending_since = time.monotonic()
         self._pending[log] = mark
 
+    def hint(self, log: bytes) -> CommitHint:
+        """Return a log's latest hint. Its index is 0 if there is none."""
+        return self._new_hints.get(log) or self._hints.get(log, CommitHint())
+
+    def set_hint(self, log: bytes, hint: CommitHint) -> None:
+        """Set a log's hint in memory, from any thread. The next `flush` writes it."""
+        self._new_hints[log] = hint
+
     def record_commit(self) -> None:
         """Note that a store on a server was written since it was opened. `flush` saves that in the header."""
         if self.header.write_epoch != self.header.open_epoch:
@@ -233,20 +251,27 @@ class Watermark:
         return bool(self._pending) and time.monotonic() - self._pending_since >= MAX_LAG
 
     def flush(self) -> None:
-        """Write the marks that `acknowledge` has set, with one sync. After an `OSError` they stay pending."""
+        """Write the new marks and hints with one sync. After an `OSError` they stay pending."""
         if self._committed:
             self.write_header(self.header._replace(write_epoch=self.header.open_epoch))
             self._committed = False
         pending, self._pending = self._pending, {}
         pending = {log: mark for log, mark in pending.items() if mark != self._marks.get(log)}
+        while self._new_hints:
+            log, hint = self._new_hints.popitem()
+            if log in pending or log in self._marks:
+                self._hints[log] = hint
+                pending.setdefault(log, self.mark(log))
         if not pending:
             return
         try:
             for log, mark in pending.items():
-                self._put(self._pair(log), _LOG, _log_body(log, mark))
+                self._put(self._pair(log), _LOG, self._log_body(log, mark))
             self._sync()
         except BaseException:
             self._pending = {**pending, **self._pending}
+            for log in pending.keys() & self._hints.keys():
+                self._new_hints.setdefault(log, self._hints[log])
             raise
         self._marks.update(pending)
 
@@ -260,7 +285,7 @@ class Watermark:
         if log in self._pending:
             self._pending[log] = to
         if self._index_in_file(log) > to.last_id.index:
-            self._put(self._pair(log), _LOG, _log_body(log, to))
+            self._put(self._pair(log), _LOG, self._log_body(log, to))
             self._marks[log] = to  # Before the sync: the file has this mark even if the sync fails.
         elif not self._unsynced:
             return
@@ -276,6 +301,8 @@ class Watermark:
             del self._logs[log]
             self._free.append(pair)
         self._pending.pop(log, None)
+        self._hints.pop(log, None)
+        self._new_hints.pop(log, None)
 
     def write_header(self, header: Header) -> None:
         """Replace the header durably."""
@@ -291,6 +318,7 @@ class Watermark:
         draft = self.path.with_name(f"{self.path.name}.draft")
         with closing(self.create(draft, self.header)) as new:
             new._pending = self._marks | self._pending
+            new._hints = {log: self.hint(log) for log in new._pending}
             new._committed = self._committed
             new.flush()
         if OPEN_FILES_ARE_PINNED:
@@ -307,6 +335,10 @@ class Watermark:
         """Return the index of a log's mark in the file, including one that a failed `flush` has written."""
         pair = self._logs.get(log)
         return _LOG_BODY.unpack_from(pair.body)[2] if pair is not None and pair.body else 0
+
+    def _log_body(self, log: bytes, mark: Mark) -> bytes:
+        cluster_id, entry = self._hints.get(log, CommitHint())
+        return _LOG_BODY.pack(log, *mark.last_id, mark.revision) + _HINT.pack(cluster_id, *entry)
 
     def _pair(self, log: bytes) -> _Pair:
         pair = self._logs.get(log)
@@ -335,10 +367,6 @@ class Watermark:
         else:
             sync_data(self._descriptor)
         self._unsynced = self._sync_failed = False
-
-
-def _log_body(log: bytes, mark: Mark) -> bytes:
-    return _LOG_BODY.pack(log, *mark.last_id, mark.revision)
 
 
 def _header_body(header: Header) -> bytes:
