@@ -39,6 +39,22 @@ async def test_members_list_each_others_urls(members: Members) -> None:
 
 
 @pytest.mark.slow
+async def test_restarted_member_serves_serializable_reads_without_a_quorum(
+    members: Members,
+) -> None:
+    await form_voters(members, 3, with_front())
+    member = members[0]
+    async with connect(etcd_address(member)) as client:
+        written = await client.call("Put", key=b"a", value=b"kept")
+    await members.stop()
+    await member.open()
+    member.join()
+    async with connect(etcd_address(member)) as client:
+        reply = await client.call("Range", key=b"a", serializable=True)
+    assert reply.kvs[0].value == b"kept"
+    assert reply.header.cluster_id == written.header.cluster_id
+
+
 async def test_isolated_member_serves_only_what_needs_no_leader(members: Members) -> None:
     hub = members.world.hub
     await form_voters(members, 3, with_front())

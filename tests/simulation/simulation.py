@@ -49,8 +49,8 @@ from tests.simulation.workload.companion import Companion
 from tests.simulation.workload.coordination import CoordinationWorkload
 from tests.simulation.workload.floods import Floods
 from tests.simulation.workload.keys import KeyWorkload
-from tests.simulation.workload.pending_calls import PendingCalls
 from tests.simulation.workload.loading import check_loading
+from tests.simulation.workload.pending_calls import PendingCalls
 from tests.simulation.workload.readers import Readers
 from tests.simulation.workload.sessions import SessionClients
 from tests.simulation.workload.workers import Workers

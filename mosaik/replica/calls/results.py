@@ -31,7 +31,8 @@ class Consistency(StrEnum):
 
     Attributes:
         WEAK: Read this node's state, at once unless slow queries are waiting. The result may be stale,
-            but the read works without a leader.
+            but the read works without a leader. After a join, it waits until the node has replayed what it
+            remembers as committed, or else until it has caught up with a leader.
         STRONG: Read linearizably (thesis §6.4). The result reflects every command that was
             acknowledged on any node before the query began.
     """

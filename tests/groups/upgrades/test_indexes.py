@@ -11,7 +11,6 @@ from tests.groups.upgrades.additions import OLD
 from tests.groups.upgrades.indexes import TWINS
 from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
-from tests.groups.upgrades.support import CONSENSUS
 from tests.support.members import Members
 
 MARK = "IndexOf('orders', 'cents', unique=True)"
@@ -47,10 +46,8 @@ async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(
     await run(member, TWINS)
 
 
-async def test_weak_query_before_the_first_entry_reads_an_index(members: Members) -> None:
-    group = (
-        await members.join(machine=INDEXED, consensus=CONSENSUS | {"bootstrap_expect": 3})
-    ).group
+async def test_weak_query_before_the_first_command_reads_an_index(members: Members) -> None:
+    group = (await members.join(machine=INDEXED)).group
     assert await group.query(INDEXED.read("len(self.by)"), Consistency.WEAK) == "0"
 
 

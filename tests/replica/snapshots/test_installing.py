@@ -167,4 +167,8 @@ async def test_machine_is_reset_after_restore_if_log_is_erased_meanwhile() -> No
     assert not query.done()
     replica.core.snapshot = None
     await replica.step()
-    assert (await query, replica.host.applier.applied, replica.failed) == (0, 0, [])
+    await replica.snapshots.wait_idle()
+    assert (replica.machine._value, replica.host.applier.applied, replica.failed) == (0, 0, [])
+    assert not replica.host.applier.is_suspended
+    assert not query.done()  # It waits for the state of the next cluster.
+    query.cancel()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from mosaik.errors import (
     StorageMismatch,
     StoragePoisoned,
 )
-from mosaik.primitives.hard_state import LogId, WriteBatch
+from mosaik.primitives.hard_state import CommitHint, LogId, WriteBatch
 from mosaik.storage.framework.format import watermark
 from mosaik.storage.framework.format.watermark import SLOT_SIZE, Header, Mark, Watermark
 from tests.platforms import needs_posix
@@ -36,6 +37,26 @@ def reopen(path: Path) -> Watermark:
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
     return tmp_path / "mark"
+
+
+def test_hint_survives_later_marks_and_a_rewrite_and_ends_with_its_mark(path: Path) -> None:
+    mark, hint = Watermark.create(path, HEADER), CommitHint(b"c" * 32, LogId(1, 9, 2))
+    mark.acknowledge(A, Mark(LogId(1, 10, 3)))
+    mark.flush()
+    mark.set_hint(A, hint)
+    mark.set_hint(B, hint)  # This log has been deleted.
+    mark.flush()
+    mark.acknowledge(A, Mark(LogId(1, 12, 5)))
+    mark.flush()
+    mark.lower(A, Mark(LogId(1, 11, 4)))
+    with closing(reopen(path)) as reopened:
+        assert (reopened.logs, reopened.hint(A)) == ([A], hint)
+    mark.rewrite()
+    mark.close()
+    with closing(reopen(path)) as reopened:
+        assert (reopened.mark(A), reopened.hint(A)) == (Mark(LogId(1, 11, 4)), hint)
+        reopened.remove(A)
+        assert reopened.hint(A) == CommitHint()
 
 
 def test_flushed_marks_survive_reopening(path: Path) -> None:
