@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from mosaik import Consistency, Operator
 from mosaik.cli import main
 from mosaik.collections import Dict
+from mosaik.consensus import View
 from mosaik.errors import (
     ClusterLost,
     GroupMismatch,
@@ -28,6 +29,7 @@ from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.hard_state import CommitHint, LogId, SnapshotMetadata, SnapshotRef
 from mosaik.replica.log import repair_fetch
 from mosaik.replica.log.open import usable_hint
+from mosaik.replica.requests.reads import ReadQueue
 from mosaik.storage.framework.format import watermark
 from mosaik.storage.framework.format.watermark import Watermark
 from tests.groups.upgrades.support import V1, V2, Add, Cents, Total
@@ -229,7 +231,11 @@ async def test_member_that_restarts_before_it_has_caught_up_still_waits(
     # As if the leader's commit index were far ahead of the entries that have arrived.
     loading = driver_of(member.join()).loading
     follow = loading.follow
-    monkeypatch.setattr(loading, "follow", lambda view: follow(replace(view, catch_up_index=0)))
+
+    def follow_behind(view: View) -> None:
+        follow(replace(view, catch_up_index=0))
+
+    monkeypatch.setattr(loading, "follow", follow_behind)
     await until(lambda: member.group.applied > 100)
     await members.stop()
     await rejoin(member)
@@ -418,12 +424,13 @@ async def test_weak_query_of_a_client_waits_for_the_replay_and_needs_no_quorum(
     member, *_ = await count_to_100(members, ON_NETWORK)
     await members.stop()
     async with AsyncExitStack() as stack:
+        barrier = stack.enter_context(patch.object(ReadQueue, "catch_up"))
         async with replaying(member):
             client = await stack.enter_async_context(member.client(Counter()))
-            # Too short for a second attempt after the member's own timeout.
-            answer = asyncio.ensure_future(client.query(VALUE, Consistency.WEAK, timeout=4))
+            answer = asyncio.ensure_future(client.query(VALUE, Consistency.WEAK))
             await until(lambda: answer.done() or replica_of(member.group).requests.unfinished())
         assert await answer == 100
+        barrier.assert_not_called()
 
 
 async def test_weak_query_of_a_client_fails_on_a_member_without_a_state(members: Members) -> None:

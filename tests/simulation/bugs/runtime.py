@@ -190,7 +190,7 @@ def weak_reads_are_cached(patch: pytest.MonkeyPatch) -> None:
 
     def query(group: Any, query: Any, consistency: Consistency) -> Pending[Any]:
         pending = original(group, query, consistency)
-        if consistency is Consistency.WEAK and type(query) is get:
+        if consistency is Consistency.WEAK and type(query) is get and pending.done():
             cached: Pending[Any] = Pending(loop=group._loop)
             cached.set_result(cache.setdefault((id(group), query.key), pending.result()))
             return cached
