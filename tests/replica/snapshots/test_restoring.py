@@ -114,7 +114,7 @@ async def test_half_restored_state_is_replaced_before_any_query(
         await gate.reached.wait()
         weak = group.query(VALUE, Consistency.WEAK)
         gate.open()
-        assert await weak == (snapshots - 1) * 10
+        assert await weak == snapshots * 10 + 5
         await group.when().online()
         assert (await group.query(VALUE), machine.applied) == (snapshots * 10 + 5, 15)
 
@@ -230,7 +230,7 @@ async def test_queries_and_online_wait_for_restore(tmp_path: Path) -> None:
         assert (await group.inspect()).restoring
         assert not any((weak.done(), strong.done(), online.done(), machine.applied))
         gate.open()
-        assert (await weak, await strong, await online) == (10, 15, True)
+        assert (await weak, await strong, await online) == (15, 15, True)
 
 
 @pytest.mark.parametrize("padding", [0, 60])

@@ -1,7 +1,7 @@
 """The first weak query of each process, which must not see a state that is still being loaded.
 
 `SimDisk.loaded` has the least index that the query may show. It is the index at which the member first caught
-up, and rises to each commit that the member has known for `_SECONDS` while its disk was healthy.
+up, and rises to each commit that a loaded member has known for `_SECONDS` while its disk was healthy.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ _RETRY_SECONDS: Final = 0.01
 
 
 def check_loading(world: World, node: SimNode, group: Group[Any, Any, Any]) -> None:
-    """Start the query in a process that has just joined, and follow what the process must remember."""
-    node.spawn(lambda: _follow_commits(node))
+    """Start the query in a process that has just joined, and then follow what it must remember."""
     node.spawn(lambda: _query(world, node, group))
 
 
@@ -43,6 +42,7 @@ async def _query(world: World, node: SimNode, group: Group[Any, Any, Any]) -> No
                     await asyncio.sleep(_RETRY_SECONDS)
             if node.applied_index >= index:  # Otherwise the member has left that cluster since.
                 _check(world, node, index, (node.disk.loaded | floors).get(node.cluster_id))
+            await _follow_commits(node)
     except Exception as error:  # reported as a violation
         world.report_error(error, f"the first weak query at {node.name}")
 
