@@ -366,8 +366,6 @@ async def test_pending_call_keeps_group_of_dropped_handle_until_it_ends(
     }
     member = await members.join(consensus=fast(forward_timeout=30, query_timeout=30))
     running = replica_of(member.group)
-    if call == "query":  # It is refused while the store is being opened.
-        await until(lambda: running.view is not None)
     pending = calls[call](member.group)
     del member.group
     await pending
