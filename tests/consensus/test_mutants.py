@@ -54,6 +54,7 @@ ELSEWHERE = {
     Property.FITTING_CODE_RUNS,
     Property.COUNTER,
     Property.MONOTONIC_READS,
+    Property.LOADED_READ,
     Property.TOKENS_RISE,
     Property.ONE_HOLDER,
     Property.HOLDER_STOPS_FIRST,

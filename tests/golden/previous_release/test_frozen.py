@@ -12,7 +12,7 @@ from mosaik.encoding.codec import PlainCodec
 from mosaik.primitives.membership import Configuration
 from mosaik.replica.bonds.wire import Raft, SnapshotAvailable, StatusReply, StatusRequest
 from mosaik.services.server.operator_protocol import OperatorRequest
-from mosaik.services.status import GroupReport
+from mosaik.services.status import GroupReport, Histogram
 from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.framework.format.metadata import LogMetadata
 from mosaik.storage.snapshots.format import Header
@@ -32,7 +32,7 @@ _WITH_GROUP_SETTINGS = (
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
 APPENDED: dict[type[msgspec.Struct], list[str]] = {
     **{each: [", dropped_voters=0"] for each in _WITH_GROUP_SETTINGS},
-    GroupReport: [", unconnected=[]"],
+    GroupReport: [", unconnected=[]", f", queue_latency={show(Histogram())}"],
     OperatorRequest: [", known_notices=[]"],
     StatusReply: [", unconnected=[]"],
     StatusRequest: ["wants_notices=False"],

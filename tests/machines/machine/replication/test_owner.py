@@ -17,6 +17,7 @@ from tests.support.fakes import FakeStore
 @pytest.mark.parametrize(("seconds", "steps"), [(0.02, 2), (0.4, 1)])
 def test_only_a_long_slice_is_followed_by_a_pause(seconds: float, steps: int) -> None:
     port = Mock(core=Mock(is_holding_messages=False))
+    port.core.view.configuration.awaited_members = 0
     evaluator = Mock(deadline=-inf, queued_commands=1)
     runner = Mock(definition=Mock(code_files=None))  # It has no task that runs in a process.
     with (
