@@ -134,11 +134,11 @@ async def test_idle_client_forgets_the_latency_of_its_slow_commands(members: Mem
     machine = Journal(0.3)
     member = await members.start(SERVING, machine=machine)
     async with member.client(Journal()) as client:
-        await client.execute(0)
-        await client.execute(1)
+        for _ in range(3):
+            await client.execute_many([0, 0])
         machine.cost = 0.0
-        await asyncio.gather(client.execute(2, timeout=0.25), client.execute(3))
-    assert machine.numbers == [0, 1, 2, 3]
+        await asyncio.gather(client.execute(3, timeout=0.2), client.execute(4))
+    assert machine.numbers == [0] * 6 + [3, 4]
 
 
 async def test_late_part_of_execute_many_takes_all_later_parts_with_it(

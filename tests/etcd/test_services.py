@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.etcd.store import member_id
+from mosaik.etcd.store import Store, member_id
 from mosaik.machines.key_value import Get, GetUsage, Page, Put, Range, Transaction
 from tests.etcd.certificates import Authority
 from tests.etcd.support import (
@@ -23,6 +23,8 @@ from tests.etcd.support import (
     gateway,
     with_front,
 )
+from tests.groups.lagging import hold_applying
+from tests.planting import edits
 from tests.support.members import Member, Members
 from tests.support.probes import requests_of
 from tests.waiting import until
@@ -139,6 +141,24 @@ async def test_lock_is_not_granted_after_its_lease_has_ended(client: GrpcClient)
     await client.call("Unlock", key=held.key)
     with pytest.raises(Failed, match="session is expired"):
         await waiting.receive()
+
+
+@pytest.mark.parametrize("has_bug", [False, True])
+async def test_renewal_does_not_overtake_the_grant_that_waits_behind_a_backlog(
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch, has_bug: bool
+) -> None:
+    if has_bug:
+        edits(Store.grant, "if lease:", "if False:").plant(monkeypatch)
+    requests = requests_of(member.group)
+    with hold_applying(member):
+        backlog = asyncio.gather(*(member.group.execute(Put("a", b"")) for _ in range(300)))
+        granting, renewing = client.open("LeaseGrant"), client.open("LeaseKeepAlive")
+        await granting.send(ID=7, TTL=600)
+        await until(lambda: requests.commands_pending == 301)
+        await renewing.send(ID=7)
+        await client.call("Status")
+    assert (0 if has_bug else 600) == (await renewing.receive()).TTL
+    await backlog
 
 
 async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcClient) -> None:

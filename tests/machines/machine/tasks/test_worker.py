@@ -15,11 +15,12 @@ from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
 from mosaik.replica.bonds.quiescence import Quiescence
+from tests.groups.lagging import hold_applying
 from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.support import SCRIPT, Bare, Office, Ticking, refuse
 from tests.planting import Change, edits, returns, skips
 from tests.support.members import Member, Members
-from tests.support.probes import driver_of, machine_host_of
+from tests.support.probes import driver_of, machine_host_of, requests_of
 from tests.waiting import leave_time, until
 
 Scenario = Callable[[Members], Awaitable[None]]
@@ -180,6 +181,26 @@ async def test_cancelled_coroutine_stops_and_frees_its_queue(members: Members) -
     await member.group.execute_many([Office.add("next", queue="q"), Office.drop("k")])
     await until(lambda: not tasks_of(member))
     assert SCRIPT.labels == ["endless", "next"]
+
+
+async def test_result_overtakes_a_backlog_but_no_acknowledged_command(members: Members) -> None:
+    member, finish = await members.start(machine=Office), asyncio.Event()
+
+    async def work(_: TaskRun) -> object:
+        await finish.wait()
+        return Office.done("a")
+
+    SCRIPT.bodies["a"] = work
+    await member.group.execute(Office.add("a"))
+    await until(lambda: SCRIPT.runs)
+    with hold_applying(member):
+        await member.group.feed(Office.done("acknowledged"))
+        backlog = asyncio.gather(*(member.group.feed(Office.done("fed")) for _ in range(300)))
+        finish.set()
+        await until(lambda: requests_of(member.group).commands_pending == 302)
+    await backlog
+    finished = await member.group.query(Office.listed())
+    assert finished.index("acknowledged") < finished.index("a") < 200
 
 
 async def test_waiting_task_is_not_read_for_other_commands(
