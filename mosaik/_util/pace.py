@@ -94,12 +94,14 @@ class Pace:
         """Note that the sender has no command left. What delayed its last batch need not delay the next."""
         self.latency = self.expected = 0.0
 
-    def is_late(self, left: float, timeout: float) -> bool:
+    def is_late(self, left: float, timeout: float, at_least: float = 0.0) -> bool:
         """Return True if a command should not be sent with only ``left`` seconds of its ``timeout``.
 
         Latencies vary, so twice the expected one must be left, as far as that is within half the timeout.
+        The sender may know that the command will take ``at_least`` so many seconds.
         """
-        return left < max(self.expected, min(2 * self.expected, timeout / 2))
+        expected = max(self.expected, at_least)
+        return left < max(expected, min(2 * expected, timeout / 2))
 
     def measure(self, batch: Timing, index: int) -> None:
         """Adapt the limit to a batch that has just finished with the log entry at ``index``."""

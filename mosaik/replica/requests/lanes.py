@@ -46,8 +46,6 @@ class Lanes:
     def append(self, request: Request) -> None:
         if not self.count:
             self.pace.expire()
-            if not self.in_flight:
-                self.pace.rest()
         lane = self.front if request.source is SHARED else self.by_source.get(request.source)
         if lane is None:
             lane = self.by_source[request.source] = Lane()
