@@ -163,7 +163,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: stranded_peer, severity: warning}
             exp_annotations:
               summary: "A node holds the log of an earlier cluster, as seen by a"
-              description: "It cannot join until that log is discarded; see A member is stranded in the runbook."
+              description: "It cannot join until that log is discarded; see A member is stranded in the manual."
 
   - name: MosaikMemberLagging
     interval: 15s

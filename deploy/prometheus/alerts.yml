@@ -90,7 +90,7 @@ groups:
           severity: warning
         annotations:
           summary: "A node holds the log of an earlier cluster, as seen by {{ $labels.instance }}"
-          description: "It cannot join until that log is discarded; see A member is stranded in the runbook."
+          description: "It cannot join until that log is discarded; see A member is stranded in the manual."
 
       - alert: MosaikMemberLagging
         expr: mosaik_problems{code="member_lagging"} > 0

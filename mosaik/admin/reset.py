@@ -107,6 +107,13 @@ def plan_reset(
         entries = _of_missing_stores(manifest)
     if url is None and not entries:
         raise ConfigError(f"{data_dir} records no log; check the path, or pass a store's URL")
+    if url is None and manifest is not None:
+        missing = _of_missing_stores(manifest)
+        for kept in sorted({it.url for it in entries if it not in missing}):
+            warn(
+                f"{StorageURL.redact(kept)} may still exist, and is not changed. If the node goes on using "
+                "that store, pass the store's URL to discard its log"
+            )
     return ResetPlan(url, report.url, location, data_dir, logs, manifest, entries, files, remedy)
 
 

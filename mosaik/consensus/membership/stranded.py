@@ -8,11 +8,9 @@ has the same effect. Such a replica is *stranded*: it reaches neither a leader n
 its own cluster, but it is connected to a member of another cluster that has a leader.
 
 A stranded replica erases nothing by itself, because its log may be the only copy of acknowledged commands.
-Both sides only report it. No leader can remove the replica, so `leave` lets it go without a removal:
-
-* if its cluster is *deserted*, which means that so many of its voters now belong to other clusters that the
-  rest are no majority. That cluster can never commit again, so it loses nothing with this replica's vote.
-* or if the caller accepts the end of the cluster. The missing voters may only be down, and need this one.
+The other voters may have lost their stores, or may only be down. Neither looks different from a group that
+was created again on purpose, so both sides only report it. No leader can remove the replica, so `leave` lets
+it go without a removal, but only if the caller accepts the end of its cluster.
 """
 
 from mosaik.consensus.membership import join
@@ -52,15 +50,9 @@ def stranded_by(core: Core) -> bytes:
     return b"" if has_majority(voters, present) else min(led)
 
 
-def is_deserted(core: Core) -> bool:
-    """Return True if the voters that have not moved to another cluster are too few to ever form a quorum."""
-    voters, foreign = core.configuration.voters, foreign_members(core)
-    return not has_majority(voters, {each for each in voters if each.peer not in foreign})
-
-
 def may_leave(core: Core, *, end_cluster: bool) -> bool:
     """Return True if this replica is stranded, and may delete its log although no leader has removed it."""
-    return bool(stranded_by(core)) and (end_cluster or is_deserted(core))
+    return bool(stranded_by(core)) and end_cluster
 
 
 def stranded_peers(core: Core) -> list[bytes]:
@@ -77,6 +69,6 @@ def on_status(core: Core) -> None:
         core.stranded.reported = core.cluster_id, cluster_id
         core.report_quorum_lost(
             f"{core.cluster_id[:5].hex()} has no leader, and the group now runs as {cluster_id[:5].hex()}. "
-            'It was probably created again without this node; see "A member is stranded" in the runbook',
+            'It was probably created again without this node; see "A member is stranded" in the manual',
             has_new_cause=True,
         )

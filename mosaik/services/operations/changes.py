@@ -51,7 +51,7 @@ async def leave(running: RunningGroup, *, end_cluster: bool) -> None:
                 raise
             raise OutcomeUnknown(
                 f"{error}. This node's cluster has no leader, and the group now runs as another cluster. If "
-                "the old voters will not return, call leave(end_cluster=True) to discard this node's log"
+                "you no longer need the old commands, call leave(end_cluster=True) to discard this node's log"
             ) from None
     await running.delete()
 

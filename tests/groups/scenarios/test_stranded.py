@@ -39,7 +39,9 @@ async def test_stranded_member_is_reported_on_both_sides_and_leaves(
 ) -> None:
     absent = await strand_one(members, founders=2, is_written=is_written)
     report = await report_with(absent.group, lambda each: "no_quorum" in codes(each))
-    await report_with(absent.group, lambda each: "`leave()`" in each.problems[0].remedy)
+    await report_with(
+        absent.group, lambda each: "`mosaik recover`. To discard" in each.problems[0].remedy
+    )
     assert "no_leader" not in codes(report)
     assert "created again without this node" in caplog.text
     for member in (each for each in members if each is not absent):
@@ -48,17 +50,17 @@ async def test_stranded_member_is_reported_on_both_sides_and_leaves(
             ("stranded_peer", absent.peer.hex())
         ]
         assert _find_obstacle(report, 2, 0) is None
-    await absent.group.leave()
+    await absent.group.leave(end_cluster=True)
     await absent.start()
     assert await absent.group.query(Counter.Value()) == int(is_written)
     for member in members:
         await report_with(member.group, lambda each: not {*codes(each)} - {"ephemeral_store"})
 
 
-async def test_stranded_member_whose_cluster_may_still_have_a_quorum_needs_end_cluster(
+async def test_stranded_member_keeps_what_may_be_the_only_copy_without_end_cluster(
     members: Members,
 ) -> None:
-    absent = await strand_one(members, founders=1)
+    absent = await strand_one(members, founders=2)
     await report_with(absent.group, lambda each: "end_cluster=True" in each.problems[0].remedy)
     with pytest.raises(OutcomeUnknown, match="end_cluster=True"):
         await absent.group.leave()
@@ -103,8 +105,8 @@ async def test_voter_whose_cluster_only_holds_an_election_is_removed_as_usual(
     ("change", "test"),
     [
         (
-            edits(stranded.may_leave, "is_deserted(core)", "True"),
-            test_stranded_member_whose_cluster_may_still_have_a_quorum_needs_end_cluster,
+            edits(stranded.may_leave, " and end_cluster", ""),
+            test_stranded_member_keeps_what_may_be_the_only_copy_without_end_cluster,
         ),
         (
             edits(stranded.may_leave, "bool(stranded_by(core)) and ", ""),

@@ -102,8 +102,10 @@ TEXTS: Final = {
         "critical",
         "This node holds the log of the cluster {own}, which has no leader, but the group now runs as the "
         "cluster {other}. It was probably deleted and created again, or restored, without this node.",
-        "{caution}To discard this node's log, call `{leave}` and join again. Or stop the node, run "
-        "`mosaik log reset`, and start it again. Back the log up first if you may need its commands.",
+        "This log may be the only copy of its commands. If the other voters of its cluster are only down, "
+        "start them. If they lost their stores, see `mosaik recover`. To discard this log instead, call "
+        "`leave(end_cluster=True)` and join again, or stop the node and run "
+        "`mosaik log reset STORE --data-dir DIRECTORY`.",
     ),
     "stranded_peer": (
         "warning",
@@ -201,14 +203,7 @@ def stranded_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if core is None:
         return
     if other := core.stranded_by():
-        leave, caution = "leave()", ""
-        if not core.is_deserted():
-            leave = "leave(end_cluster=True)"
-            caution = (
-                "If the other voters of this node's cluster are only down, start them instead. "
-            )
-        own = short(view.cluster_id)
-        yield describe(TEXTS, "stranded", own=own, other=short(other), leave=leave, caution=caution)
+        yield describe(TEXTS, "stranded", own=short(view.cluster_id), other=short(other))
     for peer in sorted(core.stranded_peers()):
         entry = running.mesh.statuses.entry(peer)
         yield describe(
