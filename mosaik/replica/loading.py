@@ -76,9 +76,8 @@ class Loading:
             self._load_until(min(self._loaded_from, view.catch_up_index))
         elif view.quarantined and not self._has_caught_up:
             self.forget()  # The hint was rolled back with the store.
-        if (
-            view.applicable_index > self._remembered
-        ):  # It may be applied already, as after a reopen.
+        # The entry may be applied already, as after a reopen.
+        if view.applicable_index > self._remembered:
             self.on_commit()
 
     def forget(self) -> None:

@@ -26,7 +26,7 @@ from tests.etcd.support import (
 from tests.groups.lagging import hold_applying
 from tests.planting import edits
 from tests.support.members import Member, Members
-from tests.support.probes import requests_of
+from tests.support.probes import driver_of, requests_of, view_of
 from tests.waiting import until
 
 
@@ -55,6 +55,18 @@ async def test_restarted_member_serves_serializable_reads_without_a_quorum(
         reply = await client.call("Range", key=b"a", serializable=True)
     assert reply.kvs[0].value == b"kept"
     assert reply.header.cluster_id == written.header.cluster_id
+
+
+async def test_port_stops_serving_while_the_state_does_not_count_as_loaded(
+    member: Member, client: GrpcClient
+) -> None:
+    watch = await client.watch(key=b"a")
+    loading = driver_of(member.group).loading
+    loading.forget()
+    with pytest.raises(Failed):
+        await asyncio.wait_for(watch.receive(), 30)
+    loading.follow(view_of(member.group))
+    await client.call("Range", key=b"a", serializable=True)
 
 
 async def test_isolated_member_serves_only_what_needs_no_leader(members: Members) -> None:

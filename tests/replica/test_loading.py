@@ -22,6 +22,7 @@ from mosaik.errors import (
     GroupMismatch,
     GroupTerminated,
     QueryOffline,
+    SnapshotUnavailable,
     VersionNotInForce,
 )
 from mosaik.machines import Counter
@@ -149,6 +150,31 @@ async def test_restarted_member_answers_100_without_a_quorum(
     assert member.group.commit_index >= member.group.applied >= committed
 
 
+async def test_sole_voter_does_not_answer_from_an_old_hint(members: Members) -> None:
+    member = await members.start()
+    await member.group.execute(ONE)
+    await member.restart()
+    await member.stop()
+    old = stored_hint(member)
+    await member.start()
+    await member.group.execute_many([ONE] * 99)
+    await member.stop()
+    put_hint(member, old)
+    await rejoin(member)
+    assert await member.group.query(VALUE, Consistency.WEAK) == 100
+
+
+async def test_snapshot_of_a_remembered_state_fails_without_a_leader(members: Members) -> None:
+    member, *others = await count_to_100(members)
+    await members.stop()
+    await rejoin(member)
+    assert await member.group.query(VALUE, Consistency.WEAK) == 100
+    with pytest.raises(SnapshotUnavailable, match="Start a majority"):
+        await member.group.snapshot()
+    await asyncio.gather(*(each.start() for each in others), member.group.when().online())
+    await member.group.snapshot()
+
+
 async def test_restarted_member_with_an_encrypted_store_answers_without_a_quorum(
     members: Members,
 ) -> None:
@@ -264,7 +290,7 @@ async def test_hint_shares_the_sync_of_the_watermark(
 
 
 async def test_hint_must_be_confirmed_by_a_trusted_log_of_its_cluster(members: Members) -> None:
-    member = await members.start()
+    member, *_ = await members.form(3)
     await member.group.execute_many([ONE] * 3)
     await member.restart()
     opened = replica_of(member.group).opened
@@ -304,8 +330,13 @@ async def test_hint_in_a_suspect_tail_is_not_used(
     await members.add(storage=Server(str(tmp_path)))
     await count_to_100(members)
     member = members[0]
+    # A vote that is lost too would make the store corrupt, so no election may follow the image.
+    if member.group.is_leader:
+        await member.group.transfer_leadership(members[1].peer)
+    await member.group.execute(ONE)
     earlier = member.storage.image()
     await member.group.execute(ONE)
+    await member.stop()
     await members.stop()
     member.storage.fail_over(earlier)
     await rejoin(member)
@@ -346,9 +377,8 @@ async def test_member_stops_if_a_leader_contradicts_the_entry_of_its_hint(
         copy_files(tmp_path / f"old-{number}", each.directory)
     await asyncio.gather(*(each.start() for each in others))
     await others[0].group.execute_many([Counter.Increment(1000)] * 9)
-    for (
-        each
-    ) in others:  # A later term, so that the member's own entries cannot pass for the leader's.
+    # A later term, so that the member's own entries cannot pass for the leader's.
+    for each in others:
         await each.restart()
     members.world.hub.isolate(member.peer)
     await rejoin(member)

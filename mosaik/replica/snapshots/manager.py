@@ -230,10 +230,25 @@ class SnapshotManager:
         if not self._machine.supports_snapshots:
             raise ConfigError(why_no_snapshots(self._machine))
         self.require_inventory()
+        await self._await_confirmation()
         request: asyncio.Future[SnapshotRef] = self._loop.create_future()
         self._requests.append(request)
         self._port.wake()
         return await request
+
+    async def _await_confirmation(self) -> None:
+        """Wait for a leader if the state is ahead of the core's commit index, as after a restart."""
+        port, state = self._port, self._port.state
+        if port.view is None or state.commit_index <= port.view.commit_index:
+            return
+        try:
+            await asyncio.wait_for(state.online.until(bool), port.settings.query_timeout)
+        except TimeoutError:
+            raise SnapshotUnavailable(
+                "this member can take a snapshot only after a leader has confirmed what it remembers as "
+                "committed. Start a majority of the voters, or back up the stopped node's store"
+            ) from None
+        self.require_inventory()
 
     def want(self, index: int) -> None:
         """Take a snapshot soon that includes ``index``, for a peer, unless the last one already does."""
