@@ -50,12 +50,12 @@ _IDLE_BELOW: Final = 0.6
 
 
 class Timing:
-    """The times of a batch of ``count`` commands, which is sent now, behind ``ahead`` unfinished commands."""
+    """The times of a batch of ``count`` commands, with which ``in_flight`` commands were unfinished."""
 
     __slots__ = ("_advanced_at", "count", "earlier_latency", "in_flight", "sent_at", "spread")
 
-    def __init__(self, pace: "Pace", count: int, ahead: int) -> None:
-        self.count, self.in_flight, self.earlier_latency = count, ahead + count, pace.latency
+    def __init__(self, count: int, in_flight: int, earlier_latency: float) -> None:
+        self.count, self.in_flight, self.earlier_latency = count, in_flight, earlier_latency
         self.sent_at, self.spread, self._advanced_at = time.monotonic(), 0.0, inf
 
     def advance(self, *, is_last: bool) -> None:
@@ -89,6 +89,15 @@ class Pace:
         """Lower a high limit that no recent batch has confirmed. The next commands may be slower."""
         if self.limit > _INITIAL and time.monotonic() > self._valid_until:
             self.limit = _INITIAL
+
+    def start(self, count: int, ahead: int) -> Timing | None:
+        """Begin to time a batch of ``count`` commands, which is sent behind ``ahead`` unfinished ones.
+
+        Return None for most lone commands. They show little, and measuring each would slow them down.
+        """
+        if count == 1 and not ahead and time.monotonic() < self._finished_at + HORIZON:
+            return None
+        return Timing(count, ahead + count, self.latency)
 
     def rest(self) -> None:
         """Note that the sender has no command left. What delayed its last batch need not delay the next."""

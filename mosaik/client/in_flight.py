@@ -14,7 +14,7 @@ the results of a smaller frame arrive too close together to show what a command 
 from collections.abc import Sequence
 from typing import Final
 
-from mosaik._util.pace import Pace, Timing
+from mosaik._util.pace import Pace
 from mosaik.client.calls import CallBatch, Flight
 
 #: Commands leave one in this many of a member's places for requests to queries.
@@ -40,7 +40,8 @@ class CommandsInFlight:
     def add(self, batches: Sequence[CallBatch]) -> None:
         """Count the commands that are being sent in one frame, and start to measure them."""
         count = sum([len(each.sent) for each in batches])
-        flight = Flight(Timing(self._pace, count, self.count), count)
+        timing = self._pace.start(count, self.count)
+        flight = None if timing is None else Flight(timing, count)
         self.count += count
         for batch in batches:
             batch.flight = None if batch.is_in_doubt else flight

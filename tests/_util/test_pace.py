@@ -46,7 +46,10 @@ class Model:
             self.send(sender, min(room, 512), lambda: self._refill(sender))
 
     def send(self, sender: Sender, size: int, then: Callable[[], None] = lambda: None) -> None:
-        timing, last = Timing(sender.pace, size, sender.in_flight), self._index + size
+        timing, last = (
+            Timing(size, sender.in_flight + size, sender.pace.latency),
+            self._index + size,
+        )
         sender.in_flight += size
 
         def finish(index: int) -> None:
