@@ -106,6 +106,9 @@ def _load_context(settings: EtcdSection) -> ssl.SSLContext | None:
             files = f"client_ca_file {authority}"
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(authority)
+            # A resumed session would keep its old certificate, even if the client has a renewed one.
+            context.options |= ssl.OP_NO_TICKET
+            context.num_tickets = 0
     except OSError as error:
         remedy = "check the paths and permissions"
         if isinstance(error, ssl.SSLError):

@@ -23,13 +23,13 @@ CLIENTS = {
 class Authority:
     """Issues certificates. Each client's or server's file holds a certificate and its key."""
 
-    def __init__(self, directory: Path, name: str = "authority") -> None:
+    def __init__(self, directory: Path, name: str = "authority", days: float = 1) -> None:
         self._directory, self._name, self._key = (
             directory,
             name,
             ec.generate_private_key(ec.SECP256R1()),
         )
-        self.file = self.issue(name)
+        self.file = self.issue(name, days)
 
     def issue(self, name: str, days: float = 1) -> str:
         is_own = name == self._name
