@@ -8,6 +8,9 @@ from mosaik import GroupKey
 from mosaik._system.locked_files import LockedFiles
 from mosaik.client.parent_node import describe_node, load_client_config, parent_witness_files
 from mosaik.client.settings import read_settings
+from mosaik.primitives.peer import SecretKey
+from mosaik.tickets import JwtTicketBuilder
+from tests.tickets.forge import ES
 
 CONFIG = """
 network = { name = "test", advertise = ["public:1"], bootstrap = ["other:2"] }
@@ -21,7 +24,8 @@ def test_command_gets_the_local_address_and_its_ticket_but_no_password(
 ) -> None:
     path = tmp_path / "mosaik.toml"
     path.write_text(CONFIG)
-    (tmp_path / "client.ticket").write_text("for the client")
+    ticket = JwtTicketBuilder(ES).expires_in(3600).build(SecretKey.generate().peer)
+    (tmp_path / "client.ticket").write_bytes(ticket.data)
     GroupKey.generate().write_file(tmp_path / "group.key")
     arguments = {"network.listen": "0.0.0.0:3", "storage.url": "postgresql://app:hunter2@db/app"}
     for name, value in describe_node(str(path), arguments).items():
@@ -29,7 +33,7 @@ def test_command_gets_the_local_address_and_its_ticket_but_no_password(
         monkeypatch.setenv(name, value)
     settings = read_settings(load_client_config(None))
     assert settings["bootstrap"] == ("127.0.0.1:3", "other:2")
-    assert [each.data for each in settings["tickets"]()] == [b"for the client"]
+    assert settings["tickets"]() == [ticket]
     assert read_settings(load_client_config(path))["bootstrap"] == ("public:1", "other:2")
 
 

@@ -6,6 +6,9 @@ The client sends `Hello` with its proof of the group key. The member answers wit
 `Refusal`, and both carry the member's own proof. A peer without the key gets only a close code. A client
 with a credential proves that instead; see `mosaik.replica.identity.credential`.
 
+A client with tickets first gets the member's proof on another link, with a `Hello` that has neither tickets
+nor a machine. So the `Refusal` of an unknown machine must keep its proof, and must need no ticket.
+
 The proof does not cover the group id, which depends on consensus parameters that a client does not
 know. The key and the machine's signature select the group. They do not select a cluster of it, so the
 member names its own; see `mosaik.client.own_cluster`. It closes the link if it moves to another.

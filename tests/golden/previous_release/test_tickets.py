@@ -1,17 +1,20 @@
-"""A group that requires tickets is upgraded under load, and its ticket files are replaced halfway."""
+"""A group that requires tickets serves new clients, and is upgraded under load while its tickets change."""
 
 import asyncio
 import secrets
 from contextlib import chdir
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from bench.commits import wrapper_of
 from bench.report import ROOT
-from mosaik import Client, Operator, __version__
+from mosaik import Client, GroupKey, Operator, __version__
+from mosaik.client import connection
+from mosaik.errors import WrongKey
 from mosaik.machines import Counter
-from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from tests.golden.previous_release.client import TIMEOUT
@@ -101,5 +104,50 @@ async def test_rolling_upgrade_with_renewed_tickets_fails_no_write(
             writer.cancel()
         for node in cluster:
             assert await node.query(Counter.Value(), timeout=TIMEOUT) >= acknowledged
+    finally:
+        await cluster.kill()
+
+
+@pytest.mark.timeout(600)
+async def test_previous_member_proves_the_key_before_it_gets_a_ticket_and_logs_no_refusal(
+    previous: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ES.verifying_key().write_file(tmp_path / "issuer.pub")
+    machine = "mosaik.machines:Counter"
+    cluster = Cluster(tmp_path, nodes=1, machine=machine, wrapper=wrapper_of(previous))
+    [node], identity = cluster, SecretKey.generate()
+    node.settings["logging"] = {"level": "info"}
+    rules = {
+        "issuer_keys": ["issuer.pub"],
+        "audience": "orders",
+        "ticket_file": f"{node.name}.ticket",
+    }
+    node.settings["group"] = {**node.settings["group"], **rules}
+    had_tickets, hello = list[bool](), connection.Hello
+
+    def record(*fields: Any) -> object:
+        had_tickets.append(bool(SignedPeerEntry.peek(fields[3]).tickets))
+        return hello(*fields)
+
+    monkeypatch.setattr(connection, "Hello", record)
+    own: dict[str, Any] = {"identity": identity, "tickets": [TICKETS.build(identity.peer)]}
+    own |= {"bootstrap": cluster.addresses, "timeout": TIMEOUT}
+    try:
+        await node.start(timeout=TIMEOUT)
+        await renew_ticket(node)
+        await node.wait_online(timeout=TIMEOUT)
+        for key in (cluster.key, cluster.key.issue("app", role="operator")):
+            async with Client(cluster.network, key=key, machine=Counter(), **own) as client:
+                await client.execute(Counter.Increment(1))
+            async with Operator(cluster.network, key=key, **own) as operator:
+                assert (await operator.status()).members[0].version != __version__
+        assert had_tickets[:2] == [False, True]
+        assert "refused" not in log_of(node)
+
+        had_tickets.clear()
+        with pytest.raises(WrongKey):
+            async with Client(cluster.network, key=GroupKey.generate(), machine=Counter(), **own):
+                pass
+        assert set(had_tickets) == {False}
     finally:
         await cluster.kill()

@@ -1,0 +1,159 @@
+"""A client sends only well-formed tickets, and only to a member that has proved the group key."""
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import cycle
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import GroupKey
+from mosaik.client import connection
+from mosaik.client.settings import _TicketReader
+from mosaik.errors import DialError, WrongKey
+from mosaik.machines import Counter
+from mosaik.primitives.peer import SecretKey, SignedPeerEntry
+from mosaik.services.server import acceptor
+from mosaik.services.server.acceptor import ClientAcceptor
+from mosaik.services.server.admission import Pass
+from mosaik.services.server.wire import Hello
+from mosaik.tickets import Jwt, JwtTicketBuilder
+from mosaik.transport.contract import Link
+from mosaik.transport.memory import MemoryHub, MemoryTransport
+from tests.planting import Change, edits
+from tests.support.members import KEY, SERVING, Member, Members
+from tests.tickets.forge import ES
+
+TICKETS = JwtTicketBuilder(ES).expires_in(3600)
+IDENTITY = SecretKey.generate()
+OWN: dict[str, Any] = {"identity": IDENTITY, "tickets": [TICKETS.build(IDENTITY.peer)]}
+
+
+def record_receivers(patch: pytest.MonkeyPatch) -> set[bytes]:
+    """Return a set that gets the id of each node to which a client sends a ticket."""
+    receivers, absence = set[bytes](), ClientAcceptor._absence
+
+    async def record(self: ClientAcceptor, link: Link, hello: Hello) -> str:
+        if SignedPeerEntry.peek(hello.entry).tickets:
+            receivers.add(self._node.peer)
+        return await absence(self, link, hello)
+
+    patch.setattr(ClientAcceptor, "_absence", record)
+    return receivers
+
+
+async def start_guarded(members: Members) -> Member:
+    member = await members.add(SERVING)
+    member.network.discovery().add_ticket(TICKETS.build(member.peer))
+    group = member.join(steps=lambda it: it.require_ticket(Jwt.with_key(ES.verifying_key())))
+    await group.when().online()
+    return member
+
+
+async def test_node_without_the_key_gets_no_ticket(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receivers = record_receivers(monkeypatch)
+    stranger = await members.start(SERVING, key=GroupKey.generate())
+    for key in (KEY, KEY.issue("app", role="operator")):
+        with pytest.raises(WrongKey):
+            async with stranger.client(Counter(), key=key, **OWN):
+                pass
+        with pytest.raises(WrongKey):
+            async with stranger.operator(key=key, **OWN) as operator:
+                await operator.status()
+    assert not receivers
+
+
+async def test_node_with_a_false_proof_gets_no_ticket(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receivers, other = record_receivers(monkeypatch), GroupKey.generate()
+    stranger = await members.start(SERVING, key=other)
+    monkeypatch.setattr(acceptor, "identify", lambda *_: Pass(other, bytes(32)))  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]
+    with pytest.raises(DialError, match="did not prove the group key"):
+        async with stranger.client(Counter(), key=KEY, timeout=1, **OWN):
+            pass
+    assert not receivers
+
+
+async def test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_the_ticket(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receivers, reach = record_receivers(monkeypatch), MemoryHub.reach
+    member = await start_guarded(members)
+    stranger = await members.start(SERVING, key=GroupKey.generate())
+    addresses = cycle([stranger.addresses[0], member.addresses[0], member.addresses[0]])
+
+    async def balance(hub: MemoryHub, dialler: MemoryTransport, address: str) -> MemoryTransport:
+        return await reach(
+            hub, dialler, next(addresses) if dialler.peer == IDENTITY.peer else address
+        )
+
+    monkeypatch.setattr(MemoryHub, "reach", balance)
+    for _ in range(2):  # Each client begins at another node.
+        with suppress(WrongKey):
+            async with member.client(Counter(), **OWN):
+                pass
+    assert receivers == {member.peer}
+
+
+async def test_member_logs_no_refusal_for_the_link_without_tickets(
+    members: Members, caplog: pytest.LogCaptureFixture
+) -> None:
+    member = await start_guarded(members)
+    caplog.clear()
+    for key in (KEY, KEY.issue("app", role="operator")):
+        async with (
+            member.client(Counter(), key=key, **OWN),
+            member.operator(key=key, **OWN) as operator,
+        ):
+            await operator.status()
+    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+
+
+@pytest.mark.parametrize("subject", [None, "", IDENTITY.peer.hex()], ids=["any", "none", "own"])
+def test_malformed_content_of_the_file_is_neither_sent_nor_quoted(
+    subject: str | None, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    for content in (b"hunter2", b"hunter2.a.b", TICKETS.build(IDENTITY.peer).data[:60]):
+        (tmp_path / "ticket").write_bytes(content)
+        assert _TicketReader(str(tmp_path / "ticket"), subject)() == []
+    assert "hunter2" not in caplog.text
+
+
+def test_planted_bug_that_sends_any_content_is_detected(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    right = "if token is None or self._subject not in (None, token[1].sub)"
+    edits(_TicketReader.__call__, right, "if self._subject is not None").plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        test_malformed_content_of_the_file_is_neither_sent_nor_quoted(None, tmp_path, caplog)
+
+
+BUGS: dict[str, tuple[Change, Callable[[Members, pytest.MonkeyPatch], Awaitable[None]]]] = {
+    "sends its tickets first": (
+        edits(connection.authenticate, "if entry.entry.tickets", "if False"),
+        test_node_without_the_key_gets_no_ticket,
+    ),
+    "asks for the proof with its tickets": (
+        edits(connection._require_proof, ", tickets=tuple", ""),
+        test_node_with_a_false_proof_gets_no_ticket,
+    ),
+    "takes the proof of another node": (
+        edits(connection._dial_again, "expect=peer, ", ""),
+        test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_the_ticket,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+async def test_planted_bug_is_detected(
+    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    change, test = BUGS[name]
+    change.plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test(members, monkeypatch)
