@@ -34,6 +34,10 @@ class TicketValidator(Protocol):
     Any object with these three members is a validator. It is called on the event loop for every
     change of a peer's entry, so it must be fast, non-blocking and deterministic.
 
+    **`validate` must check that the ticket was issued for ``entry.peer``**, by a signature that covers that
+    id. Every node of the network can read a ticket, and copy it into its own entry. mosaik cannot tell
+    whether your validator checks this. If it does not, a key from `GroupKey.from_validator` admits anyone.
+
     `class_` and `signature` may each be an attribute, a property, or a method without arguments.
     """
 

@@ -1,4 +1,4 @@
-"""A collection that 0.15 runs with a key from a validator, and without a validator, needs a rebind."""
+"""A collection that 0.15 runs with a key from a validator, and no validator that binds, needs a rebind."""
 
 import shlex
 import subprocess
@@ -23,13 +23,17 @@ ISSUER = Hs256(bytes(range(32)))
 def validator():
     return Jwt.with_key(ISSUER)
 
+OLD = [validator().require_subject("workers")] if HAS_FIXED_SUBJECT else []
+
 async def insert(step):
     async with mosaik.Network("test", data_dir="node") as node:
-        tickets = [validator()] if "ticket" in step else []
-        if tickets:
-            node.discovery().add_ticket(JwtTicketBuilder(ISSUER).expires_in(3600).build(node.peer))
+        tickets, builder = [validator()], JwtTicketBuilder(ISSUER).expires_in(3600)
+        if "ticket" not in step:
+            tickets, builder = OLD, builder.subject("workers")
+        node.discovery().add_ticket(builder.build(node.peer))
+        key = mosaik.GroupKey.from_validator(OLD[0] if OLD else validator())
         limits = Dict.writer(
-            node, "limits", str, int, key=mosaik.GroupKey.from_validator(validator()), tickets=tickets,
+            node, "limits", str, int, key=key, tickets=tickets,
             storage="sqlite", consensus=mosaik.ConsensusConfig(bootstrap_delay=0.1),
         )
         await limits.when().online()
@@ -41,7 +45,7 @@ async def insert(step):
         print(*sorted(limits))
 
 if __name__ == "__main__":
-    if sys.argv[1] == "create":  # Only 0.14 created such a log.
+    if sys.argv[1] == "create" and not OLD:  # Only 0.14 created such a log.
         GroupConfig.is_unprotected = False
     asyncio.run(insert(sys.argv[1]))
 """
@@ -50,12 +54,14 @@ if __name__ == "__main__":
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @needs_posix("env")
+@pytest.mark.parametrize("has_fixed_subject", [False, True], ids=["no validator", "fixed subject"])
 def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_documented_rebind(
     previous: Path,
     tmp_path: Path,
+    has_fixed_subject: bool,
 ) -> None:
     program = tmp_path / "auth.py"
-    program.write_text(_APPLICATION)
+    program.write_text(_APPLICATION.replace("HAS_FIXED_SUBJECT", str(has_fixed_subject)))
 
     def run(release: Path, *arguments: str) -> list[str]:
         command = [*wrapper_of(release), sys.executable, *arguments]
@@ -77,10 +83,13 @@ def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_document
 
     status, keys = run(previous, "auth.py", "restart")
     group, *problems = status.split()
-    assert "key_without_validator" in problems
+    assert ("key_without_validator" in problems) != has_fixed_subject
+    assert group in "".join(
+        run(previous, "-m", "mosaik", "log", "inspect", "sqlite", "--data-dir=node")
+    )
     assert keys == "create restart"
 
-    [[rebind]] = procedure("A key from a validator without a validator")
+    [[rebind]] = procedure("A key from a validator that tickets do not protect")
     values = {"DIR": "node", "ID": group, "app.auth:validator": "auth:validator"}
     run(previous, "-m", *(values.get(each, each) for each in shlex.split(rebind)))
     status, _ = run(previous, "auth.py", "ticket-old")
