@@ -234,9 +234,9 @@ async def test_expiry_during_a_write_does_not_invite_a_repeat(
     execute = requests.execute_in_session
     with time_machine.travel(time.time()) as clock:
 
-        def execute_late(*arguments: Any) -> Any:
+        def execute_late(*arguments: Any, **options: Any) -> Any:
             clock.shift(2000)
-            return execute(*arguments)
+            return execute(*arguments, **options)
 
         monkeypatch.setattr(requests, "execute_in_session", execute_late)
         with pytest.raises(Failed, match=r"^14 etcdserver: request timed out"):
