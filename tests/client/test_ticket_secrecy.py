@@ -6,6 +6,7 @@ from contextlib import suppress
 from itertools import cycle
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -72,7 +73,7 @@ async def test_node_with_a_false_proof_gets_no_ticket(
 ) -> None:
     receivers, other = record_receivers(monkeypatch), GroupKey.generate()
     stranger = await members.start(SERVING, key=other)
-    monkeypatch.setattr(acceptor, "identify", lambda *_: Pass(other, bytes(32)))  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]
+    monkeypatch.setattr(acceptor, "identify", Mock(return_value=Pass(other, bytes(32))))
     with pytest.raises(DialError, match="did not prove the group key"):
         async with stranger.client(Counter(), key=KEY, timeout=1, **OWN):
             pass

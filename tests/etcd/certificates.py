@@ -31,7 +31,7 @@ class Authority:
         )
         self.file = self.issue(name, days)
 
-    def issue(self, name: str, days: float = 1) -> str:
+    def issue(self, name: str, days: float = 1, *, is_authority: bool = True) -> str:
         is_own = name == self._name
         key, now = (
             self._key if is_own else ec.generate_private_key(ec.SECP256R1()),
@@ -40,12 +40,13 @@ class Authority:
         issuer, subject = (
             x509.Name.from_rfc4514_string(f"CN={each}") for each in (self._name, name)
         )
+        is_authority &= is_own
         period = now - timedelta(days=1), now + timedelta(days=days)
         certificate = (
             x509.CertificateBuilder(
                 issuer, subject, key.public_key(), x509.random_serial_number(), *period
             )
-            .add_extension(x509.BasicConstraints(ca=is_own, path_length=None), critical=True)
+            .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
             .add_extension(
                 x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False
             )
@@ -55,7 +56,7 @@ class Authority:
         secret = key.private_bytes(
             pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
-        path.write_bytes(certificate.public_bytes(pem) + (b"" if is_own else secret))
+        path.write_bytes(certificate.public_bytes(pem) + (b"" if is_authority else secret))
         return str(path)
 
     def server_only(self) -> dict[str, Any]:
@@ -72,3 +73,8 @@ class Authority:
         if name is not None:
             context.load_cert_chain((issuer or self).issue(name))
         return context
+
+
+def self_signed(directory: Path, name: str) -> str:
+    """Return a file with the key and the certificate of a client that has signed it, and is no authority."""
+    return Authority(directory, name).issue(name, is_authority=False)

@@ -6,7 +6,9 @@ import ssl
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,7 +17,7 @@ from mosaik.etcd.server import EtcdServer
 from mosaik.etcd.store import Store
 from mosaik.machines.key_value import Get
 from mosaik.transport.address import HostPort
-from tests.etcd.certificates import Authority
+from tests.etcd.certificates import Authority, self_signed
 from tests.etcd.support import Failed, connect, etcd_address, revoke, server_of, with_front
 from tests.planting import Change, edits, skips
 from tests.support.members import Members
@@ -134,7 +136,7 @@ async def test_connection_loses_access_only_if_its_authority_is_removed(
         draft.replace(bundle)
 
     trust(kept, removed)
-    settings = kept.settings() | {"client_ca_file": str(bundle)}
+    settings: dict[str, Any] = kept.settings() | {"client_ca_file": str(bundle)}
     member = await members.start(with_front(**settings))
     async with (
         connect(etcd_address(member), kept.context("writer")) as staying,
@@ -148,11 +150,22 @@ async def test_connection_loses_access_only_if_its_authority_is_removed(
     assert await member.group.query(Get("b")) is None
 
 
+async def test_self_signed_certificate_in_the_file_of_authorities_is_accepted(
+    members: Members, tmp_path: Path
+) -> None:
+    authority, own = Authority(tmp_path), self_signed(tmp_path, "writer")
+    settings: dict[str, Any] = authority.settings() | {"client_ca_file": own}
+    member, context = await members.start(with_front(**settings)), authority.context(None)
+    context.load_cert_chain(own)
+    async with connect(etcd_address(member), context) as writer:
+        await writer.call("Put", key=b"a")
+
+
 Check = Callable[[Members, Path, pytest.MonkeyPatch], Awaitable[None]]
 
 
 def resuming(end: str) -> Check:
-    return lambda *fixtures: test_resumed_session_writes_only_until_its_right_ends(*fixtures, end)
+    return partial(test_resumed_session_writes_only_until_its_right_ends, end=end)
 
 
 BUGS: dict[str, tuple[Change, Check]] = {
