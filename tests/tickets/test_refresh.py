@@ -88,6 +88,24 @@ async def test_refreshing_unexpired_tokens_keeps_a_token_of_another_purpose(node
         assert {other, fresh} <= set(node.discovery().me().tickets)
 
 
+@pytest.mark.parametrize("ahead", [0, 8], ids=["peers are behind", "issuer is ahead"])
+async def test_repeated_renewal_keeps_a_ticket_that_peers_accept(
+    members: Members, node: Network, monkeypatch: pytest.MonkeyPatch, ahead: int
+) -> None:
+    validator = Jwt.with_key(HS)
+    node.discovery().add_ticket(token(node, 3600))
+    await members.join(MEMBER, host=node, steps=requiring(validator))
+    wall_clock = time.time
+    with monkeypatch.context() as patch:
+        for number in range(1, MANY):
+            now = wall_clock() + 60 * number
+            patch.setattr(node.discovery(), "_now_ms", lambda now=now: int(1000 * now))
+            fresh = token(node, 3600 + 60 * number, nbf=int(now) + ahead, nonce=number)
+            assert node.discovery().add_ticket(fresh)
+            assert fresh in node.discovery().me().tickets
+            valid_until([validator], node.discovery().me(), now - 8)
+
+
 async def test_tokens_valid_only_later_do_not_displace_the_current_one(node: Network) -> None:
     current = token(node, 600)
     node.discovery().add_ticket(current)
