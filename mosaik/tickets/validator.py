@@ -208,9 +208,10 @@ def _name(validator: TicketValidator) -> str:
 
 
 def _join_reasons(refused: Sequence[InvalidTicket]) -> str:
-    reasons = [
-        printable(str(error.reason)[:_MAX_REASON_LENGTH]) for error in refused[:_MAX_REASONS]
-    ]
-    if len(refused) > _MAX_REASONS:
-        reasons.append(f"and {len(refused) - _MAX_REASONS} more tickets")
+    # Renewed tickets tend to share a reason, whose repetitions must not hide that of another ticket.
+    cut = [str(error.reason)[:_MAX_REASON_LENGTH] for error in refused]
+    shown = list(dict.fromkeys(cut))[:_MAX_REASONS]
+    reasons = [printable(reason) for reason in shown]
+    if others := sum(reason not in shown for reason in cut):
+        reasons.append(f"and {others} more tickets")
     return "; ".join(reasons)

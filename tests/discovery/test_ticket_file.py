@@ -23,7 +23,7 @@ from tests.platforms import needs_posix
 from tests.support.fakes import FAST
 from tests.support.members import Members
 from tests.support.probes import replica_of
-from tests.tickets.forge import ED, ES, OTHER
+from tests.tickets.forge import ED, ES, OTHER, claims, forged
 from tests.waiting import until
 
 VALIDATOR = Jwt.with_key(ES.verifying_key())
@@ -132,6 +132,31 @@ async def test_foreign_content_stays_on_the_host_and_is_not_quoted(holder: Holde
         assert await holder.poll() == set()
         assert "the file holds" in problem
         assert not any(each in problem for each in (OTHER.short, content[:7].decode()))
+
+
+async def test_log_gives_the_reason_for_a_refusal_once_and_without_the_token(
+    holder: Holder, caplog: pytest.LogCaptureFixture
+) -> None:
+    own, fixed = holder.peer.hex(), VALIDATOR.require_subject("fleet")
+    for validator, content, reason in (
+        (VALIDATOR, b"", "it is empty"),
+        (VALIDATOR, forged(ES, claims(sub=own, exp="soon")), "got `str` - at `$.exp`"),
+        (VALIDATOR, forged(ES, claims(sub=own), crit=["x"]), "an unsupported extension"),
+        (VALIDATOR, forged(ES, claims(sub=None)), "without the claim sub"),
+        (VALIDATOR, forged(ES, claims(sub=own), alg="x" * 600), "no configured key uses"),
+        (fixed, forged(ES, claims(sub="fleet", exp=5)), "expired at 1970"),
+        (None, forged(ES, claims(sub=own, exp=5)), "expired at 1970"),
+    ):
+        caplog.clear()
+        holder.path.write_bytes(content)
+        holder.file = TicketFile(holder.discovery, validator)
+        holder.file.load(str(holder.path))
+        for _ in range(3):
+            await holder.poll()
+        (line,) = caplog.messages
+        assert reason in line
+        assert len(line.replace(str(holder.path), "")) < 400
+        assert not any(part and part.decode() in line for part in content.split(b"."))
 
 
 async def test_token_with_a_fixed_subject_is_published_once_a_validator_will_accept_it(

@@ -65,6 +65,40 @@ def test_any_configured_key_can_verify() -> None:
         PLAIN.validate(forged(ED), entry(), NOW)
 
 
+def test_fractional_times_never_extend_the_validity() -> None:
+    assert validate(PLAIN, exp=NOW + 60.9) == Expiration.at(NOW + 60)
+    assert refused(PLAIN, "not valid before", nbf=NOW + 0.1).retry_at == NOW + 1
+    assert is_accepted(PLAIN, NOW + 1, nbf=NOW + 0.1)
+    assert validate(PLAIN.max_age(10), iat=NOW - 0.5) == Expiration.at(NOW + 9.5)
+    refused(PLAIN.max_age(10), "in the future", iat=NOW + 0.5)
+
+
+@pytest.mark.parametrize("value", [True, float("nan"), float("inf"), float("-inf")])
+def test_time_that_is_no_finite_number_is_refused(value: float) -> None:
+    for name in ("exp", "nbf", "iat"):
+        members = claims(**{name: value})
+        with pytest.raises(InvalidTicket, match="malformed token payload"):
+            PLAIN.validate(forged(HS, members), entry(), NOW)
+
+
+def test_alg_ed25519_is_accepted_only_with_an_ed25519_key() -> None:
+    validator = Jwt.with_key(ED.verifying_key())
+    assert accepted(validator, forged(ED, alg="Ed25519"))
+    with pytest.raises(InvalidTicket, match="no configured key verifies"):
+        accepted(validator, forged(EdDsaSigningKey.random(), alg="Ed25519"))
+    for key in (HS, ES):
+        with pytest.raises(InvalidTicket, match="'Ed25519', which no configured key uses"):
+            accepted(Jwt.with_key(key.verifying_key()), forged(key, alg="Ed25519"))
+    issued = JwtTicketBuilder(ED).build(PEER).data
+    assert jwt.get_unverified_header(issued)["alg"] == "EdDSA"
+
+
+def test_ecdsa_signature_of_the_wrong_size_is_refused_with_its_size() -> None:
+    token = forged(ES).rpartition(b".")[0] + b"." + b"A" * 84
+    with pytest.raises(InvalidTicket, match="has 63 bytes, but ES256 needs 64"):
+        accepted(Jwt.with_key(ES.verifying_key()), token)
+
+
 def test_validator_is_immutable() -> None:
     before = (PLAIN.signature, repr(PLAIN))
     PLAIN.add_key(ES.verifying_key()).allow_issuer("i").max_age(5).require_claim("a", 1)

@@ -15,7 +15,7 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets import Expiration, Jwt, Ticket, TicketValidator, validator
 from mosaik.tickets.validator import ticket_expiration, valid_until, watch_validators
-from tests.tickets.forge import ED, HS, NOW, entry
+from tests.tickets.forge import ED, HS, NOW, claims, entry, forged
 
 KIND = Digest("kind")
 
@@ -73,6 +73,14 @@ def test_rejection_joins_reasons_with_bounded_length() -> None:
     assert "and 7 more tickets" in error.value.reason
     assert len(error.value.reason) < 1000
     assert error.value.retry_at is None
+
+
+def test_repeated_reason_does_not_hide_that_of_another_ticket() -> None:
+    old = [forged(ED, claims(jti=str(number))) for number in range(7)]
+    peer_entry = entry(*(Ticket(Jwt.class_, it) for it in (*old, forged(HS, claims(exp=None)))))
+    with pytest.raises(InvalidTicket, match="has no exp") as error:
+        ticket_expiration(Jwt.with_key(HS), peer_entry, NOW)
+    assert error.value.reason.count("no configured key") == 1
 
 
 def test_rejection_reason_has_no_control_characters() -> None:

@@ -30,6 +30,7 @@ from mosaik.tickets.keys.base import (
     parse_key_file,
     parse_pem,
 )
+from mosaik.tickets.token import quote
 
 #: The field prime and the curve constant of Ed25519 (RFC 8032 §5.1).
 _P: Final = 2**255 - 19
@@ -249,6 +250,8 @@ class Es512SigningKey(PrivateKey[Es512]):
 class EdDsa(PublicKey):
     """A verifying key for Ed25519: a public key of 32 bytes.
 
+    Tokens and JSON Web Keys may name its algorithm `EdDSA` or `Ed25519` (RFC 9864). mosaik writes `EdDSA`.
+
     Raises:
         ConfigError: The bytes are not a point of the curve, or are a point of small order, for which
             signatures can be forged.
@@ -378,7 +381,12 @@ def _load(path: str | Path, classes: Sequence[type[K]], allow_group_access: bool
     for key_class in classes:
         if kind == (key_class.crv or key_class.algorithm):
             return parse_key_file(key_class, path, content)
+    supported = ", ".join(each.algorithm for each in classes)
+    if isinstance(kind, str):
+        raise ConfigError(
+            f"{name} holds an unsupported type of key, {quote(kind)}; use {supported}"
+        )
     raise ConfigError(
-        f"{name} holds an unsupported type of key; use {', '.join(c.algorithm for c in classes)}. "
+        f"{name} holds an unsupported type of key; use {supported}. "
         "A JWK must state kty, and also crv for a curve or alg for HMAC"
     )

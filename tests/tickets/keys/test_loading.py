@@ -20,7 +20,7 @@ from mosaik.tickets import (
     load_signing_key,
     load_verifying_key,
 )
-from tests.tickets.forge import KEYS
+from tests.tickets.forge import ED, ES, KEYS
 from tests.tickets.keys.other_pems import OTHER_PEMS
 
 NAMES = [key.algorithm for key in KEYS]
@@ -132,6 +132,47 @@ def test_invalid_key_file_error_names_path(name: str, tmp_path: Path) -> None:
             load(path)
         assert str(path) in str(error.value)
         assert len(str(error.value)) < 500
+
+
+def refusal_of(content: str, path: Path) -> str:
+    path.touch(0o600)
+    path.write_text(content)
+    with pytest.raises(ConfigError) as error:
+        load_verifying_key(path)
+    return str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("label", "reason"),
+    [
+        ("CERTIFICATE", "a certificate; extract its public key with: openssl x509 -pubkey"),
+        ("NEW CERTIFICATE REQUEST", "request; extract its public key with: openssl req -pubkey"),
+        ("PKCS7", "openssl pkcs7"),
+        ("OPENSSH PRIVATE KEY", "ssh-keygen -e"),
+        ("EC PARAMETERS", "of the kind EC PARAMETERS"),
+        ("PUBLIC KEY", "PUBLIC KEY is corrupt"),
+        ("X" * 1000, "not a PEM key"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_pem_object_that_is_no_key_is_named(label: str, reason: str, tmp_path: Path) -> None:
+    content = f"-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n"
+    assert reason in refusal_of(content, tmp_path / "key")
+
+
+def test_refusal_of_a_jwk_names_its_defect(tmp_path: Path) -> None:
+    members = ES.verifying_key().to_jwk()
+    for change, reason in (
+        ({"crv": "secp256k1"}, "unsupported type of key, 'secp256k1'"),
+        ({"x": "A" * 42}, "'x' of the JWK is shorter than 32 bytes"),
+        ({"alg": "Ed25519"}, "whose alg is ES256"),
+    ):
+        assert reason in refusal_of(json.dumps(members | change), tmp_path / "key")
+
+
+def test_jwk_with_alg_ed25519_is_the_same_key_as_with_eddsa() -> None:
+    for key in (ED, ED.verifying_key()):
+        assert type(key).jwk(key.to_jwk() | {"alg": "Ed25519"}) == key
 
 
 def test_unreadable_key_file_error_names_cause(tmp_path: Path) -> None:
