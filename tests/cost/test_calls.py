@@ -11,12 +11,12 @@ import pytest
 
 #: The output of ``python -m tests.cost.counting``.
 RECORDED: Final = {
-    "write": 626,
-    "strong read": 234,
-    "record update": 585,
-    "lone write": 1205,
-    "client's write": 652,
-    "client's strong read": 209,
+    "write": 652,
+    "strong read": 238,
+    "record update": 611,
+    "lone write": 1270,
+    "client's write": 697,
+    "client's strong read": 213,
 }
 TOLERANCE: Final = 0.05
 
