@@ -23,7 +23,7 @@ from mosaik.services.server.wire import Hello
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from mosaik.transport.contract import Link
 from mosaik.transport.memory import MemoryHub, MemoryTransport
-from tests.planting import Change, edits
+from tests.planting import Change, edits, returns
 from tests.support.members import KEY, SERVING, Member, Members
 from tests.tickets.forge import ES
 
@@ -86,7 +86,7 @@ async def test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_t
     receivers, reach = record_receivers(monkeypatch), MemoryHub.reach
     member = await start_guarded(members)
     stranger = await members.start(SERVING, key=GroupKey.generate())
-    addresses = cycle([stranger.addresses[0], member.addresses[0], member.addresses[0]])
+    addresses = cycle([member.addresses[0], stranger.addresses[0], member.addresses[0]])
 
     async def balance(hub: MemoryHub, dialler: MemoryTransport, address: str) -> MemoryTransport:
         return await reach(
@@ -99,6 +99,29 @@ async def test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_t
             async with member.client(Counter(), **OWN):
                 pass
     assert receivers == {member.peer}
+
+
+@pytest.mark.parametrize("policy", ["rotation", "fewest links"])
+async def test_client_and_operator_with_tickets_connect_through_a_load_balancer(
+    members: Members, monkeypatch: pytest.MonkeyPatch, policy: str
+) -> None:
+    first, second = await start_guarded(members), await start_guarded(members)
+    addresses, links = [first.addresses[0], second.addresses[0]], list[tuple[str, Link]]()
+    rotation, dial = cycle(addresses), MemoryTransport.dial
+
+    async def balance(self: MemoryTransport, address: str, *rest: Any, **options: Any) -> Link:
+        if self.peer != IDENTITY.peer:
+            return await dial(self, address, *rest, **options)
+        busy = [each for each, link in links if not link.closed]
+        address = next(rotation) if policy == "rotation" else min(addresses, key=busy.count)
+        links.append((address, await dial(self, address, *rest, **options)))
+        return links[-1][1]
+
+    monkeypatch.setattr(MemoryTransport, "dial", balance)
+    async with first.client(Counter(), **OWN) as client:
+        await client.execute(Counter.Increment(1))
+    async with first.operator(**OWN) as operator:
+        await operator.status()
 
 
 async def test_member_logs_no_refusal_for_the_link_without_tickets(
@@ -128,8 +151,7 @@ def test_malformed_content_of_the_file_is_neither_sent_nor_quoted(
 def test_planted_bug_that_sends_any_content_is_detected(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    right = "if token is None or self._subject not in (None, token[1].sub)"
-    edits(_TicketReader.__call__, right, "if self._subject is not None").plant(monkeypatch)
+    returns(_TicketReader._why_withheld, "").plant(monkeypatch)
     with pytest.raises(AssertionError):
         test_malformed_content_of_the_file_is_neither_sent_nor_quoted(None, tmp_path, caplog)
 
@@ -144,7 +166,7 @@ BUGS: dict[str, tuple[Change, Callable[[Members, pytest.MonkeyPatch], Awaitable[
         test_node_with_a_false_proof_gets_no_ticket,
     ),
     "takes the proof of another node": (
-        edits(connection._dial_again, "expect=peer, ", ""),
+        edits(connection._dial_proven, "link.remote in proven", "True"),
         test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_the_ticket,
     ),
 }
