@@ -67,8 +67,8 @@ def test_any_configured_key_can_verify() -> None:
 
 def test_fractional_times_never_extend_the_validity() -> None:
     assert validate(PLAIN, exp=NOW + 60.9) == Expiration.at(NOW + 60)
-    assert refused(PLAIN, "not valid before", nbf=NOW + 0.1).retry_at == NOW + 1
-    assert is_accepted(PLAIN, NOW + 1, nbf=NOW + 0.1)
+    assert refused(PLAIN, "not valid before", nbf=NOW + 0.1).retry_at == NOW + 0.1
+    assert is_accepted(PLAIN, NOW + 0.1, nbf=NOW + 0.1)
     assert validate(PLAIN.max_age(10), iat=NOW - 0.5) == Expiration.at(NOW + 9.5)
     refused(PLAIN.max_age(10), "in the future", iat=NOW + 0.5)
 
