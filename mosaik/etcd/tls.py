@@ -1,29 +1,37 @@
 """Loading the TLS files of the etcd port. These functions block, so they run on a thread."""
 
+import hashlib
 import ssl
 import time
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from mosaik.config import EtcdSection
 from mosaik.errors import ConfigError
 from mosaik.primitives.session_header import MAX_NAME
 from mosaik.replica.telemetry.expiries import ExpiryReport, expiry
 
+#: What `cryptography` raises for a certificate that only OpenSSL can read.
+UNREADABLE: Final = (ValueError, x509.InvalidVersion, UnsupportedAlgorithm)
+
 
 class Tls(NamedTuple):
     """The etcd port's TLS files, as loaded at one time.
 
     ``stamp`` changes when the files change. ``is_in_date`` says whether the port's own certificate is
-    within its period of validity.
+    within its period of validity. ``authorities`` has the `identify` of each certificate in
+    ``client_ca_file``, or is empty if they cannot be read.
     """
 
     context: ssl.SSLContext
     expiries: tuple[ExpiryReport, ...]
     stamp: object
     is_in_date: bool
+    authorities: frozenset[bytes]
 
 
 def load_tls(settings: EtcdSection) -> Tls | None:
@@ -39,9 +47,15 @@ def load_tls(settings: EtcdSection) -> Tls | None:
         "client_ca_file": max(authorities, key=lambda period: period[1], default=None),
     }
     expiries = tuple(expiry("certificate", name, *each) for name, each in periods.items() if each)
-    return Tls(
-        context, expiries, stamp, all(start <= time.time() < end for start, end in chain[:1])
-    )
+    is_in_date = all(start <= time.time() < end for start, end in chain[:1])
+    trusted = frozenset(map(identify, _certificates(settings.client_ca_file)))
+    return Tls(context, expiries, stamp, is_in_date, trusted)
+
+
+def identify(authority: x509.Certificate) -> bytes:
+    """Return a hash of an authority's public key, which stays the same when its certificate is extended."""
+    key = authority.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(key).digest()
 
 
 def reload_tls(settings: EtcdSection, current: Tls) -> Tls | None:
@@ -68,15 +82,21 @@ def _stamp(settings: EtcdSection) -> object:
     return [(each.st_ino, each.st_size, each.st_mtime_ns, each.st_ctime_ns) for each in found]
 
 
-def _periods(path: str | None) -> list[tuple[float, float]]:
-    """Return the start and the end of the validity of each certificate in a file, in seconds since 1970."""
+def _certificates(path: str | None) -> list[x509.Certificate]:
     try:
         found = x509.load_pem_x509_certificates(Path(path).read_bytes()) if path else []
-    except (OSError, ValueError, x509.InvalidVersion):
+        for each in found:
+            each.public_key()
+    except (OSError, *UNREADABLE):
         return []  # OpenSSL has accepted the file, and reads more forms. It is served, but not watched.
+    return found
+
+
+def _periods(path: str | None) -> list[tuple[float, float]]:
+    """Return the start and the end of the validity of each certificate in a file, in seconds since 1970."""
     return [
         (each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp())
-        for each in found
+        for each in _certificates(path)
     ]
 
 

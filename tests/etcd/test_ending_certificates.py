@@ -159,6 +159,10 @@ async def test_self_signed_certificate_in_the_file_of_authorities_is_accepted(
     context.load_cert_chain(own)
     async with connect(etcd_address(member), context) as writer:
         await writer.call("Put", key=b"a")
+        server = server_of(member)
+        for visitor, _ in server._served.values():
+            server._expire_if_untrusted(visitor)  # As after a reload of the files.
+        await writer.call("Put", key=b"a")
 
 
 Check = Callable[[Members, Path, pytest.MonkeyPatch], Awaitable[None]]
