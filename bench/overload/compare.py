@@ -84,8 +84,8 @@ async def run(storage: str, rows: Sequence[str], *, seconds: float, commit: str 
                 try:
                     results[row, version] = await _measure(row, source, storage, seconds)
                 except (AuditFailed, MosaikError, TimeoutError) as error:
-                    reason = f"{type(error).__name__}: {error}".splitlines()[0]
-                    failures.append(f"- `{row}`, {version}: {reason:.300}")
+                    cause = f"{type(error).__name__}: {error}".splitlines()[0]
+                    failures.append(f"- `{row}`, {version}: {cause:.300}")
     work = "sleep" if SLEEPS else "compute"
     method = f"One flood of {seconds:g} s for each row, on `{storage}`. Slow commands {work}."
     ending = "\n".join(["Failed:\n", *failures]) if failures else "Every audit has passed."

@@ -63,7 +63,8 @@ class Model:
         for index in range(self._index + 1, last + 1):
             self._free_at = max(self._free_at, self.now + self.round_trip / 2) + self.cost
             at = self._free_at + self.round_trip / 2
-            heappush(self._events, (at, next(self._order), partial(finish, index)))
+            event: Callable[[], None] = partial(finish, index)
+            heappush(self._events, (at, next(self._order), event))
         self._index = last
 
     def run(self, seconds: float) -> None:

@@ -24,7 +24,8 @@ from mosaik.tickets import Jwt, JwtTicketBuilder
 from mosaik.transport.contract import Link
 from mosaik.transport.memory import MemoryHub, MemoryTransport
 from tests.planting import Change, edits, returns
-from tests.support.members import KEY, SERVING, Member, Members
+from tests.support.fakes import KEY
+from tests.support.members import SERVING, Member, Members
 from tests.tickets.forge import ES
 
 TICKETS = JwtTicketBuilder(ES).expires_in(3600)

@@ -65,7 +65,9 @@ async def test_port_stops_serving_while_the_state_does_not_count_as_loaded(
     loading.forget()
     with pytest.raises(Failed):
         await asyncio.wait_for(watch.receive(), 30)
-    loading.follow(view_of(member.group))
+    view = view_of(member.group)
+    assert view is not None
+    loading.follow(view)
     await client.call("Range", key=b"a", serializable=True)
 
 

@@ -15,6 +15,7 @@ from mosaik.client import connection
 from mosaik.errors import WrongKey
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
+from mosaik.services.server.wire import Hello
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from tests.golden.previous_release.client import TIMEOUT
@@ -123,11 +124,11 @@ async def test_previous_member_proves_the_key_before_it_gets_a_ticket_and_logs_n
         "ticket_file": f"{node.name}.ticket",
     }
     node.settings["group"] = {**node.settings["group"], **rules}
-    had_tickets, hello = list[bool](), connection.Hello
+    had_tickets = list[bool]()
 
     def record(*fields: Any) -> object:
         had_tickets.append(bool(SignedPeerEntry.peek(fields[3]).tickets))
-        return hello(*fields)
+        return Hello(*fields)
 
     monkeypatch.setattr(connection, "Hello", record)
     own: dict[str, Any] = {"identity": identity, "tickets": [TICKETS.build(identity.peer)]}

@@ -34,10 +34,10 @@ async def _query(world: World, node: SimNode, group: Group[Any, Any, Any]) -> No
     query, floors = strong_query(world.scenario, node.running_release), dict(node.disk.loaded)
     try:
         with suppress(GroupTerminated, ClusterLost, VersionNotInForce):
-            while True:
+            index: int | None = None
+            while index is None:
                 try:
                     index = int((await group.query_at(query, Consistency.WEAK)).state_position)
-                    break
                 except QueryOffline:
                     await asyncio.sleep(_RETRY_SECONDS)
             if node.applied_index >= index:  # Otherwise the member has left that cluster since.
