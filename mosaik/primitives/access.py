@@ -10,8 +10,8 @@ from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import PermissionDenied
 
 #: Each role includes those before it.
-Role = Literal["read", "write", "operator"]
-ROLES: Final[tuple[Role, ...]] = ("read", "write", "operator")
+Role = Literal["read", "write", "operator", "repair"]
+ROLES: Final[tuple[Role, ...]] = ("read", "write", "operator", "repair")
 #: The most revoked names. It is part of the log format.
 MAX_REVOKED: Final = 10_000
 

@@ -96,7 +96,7 @@ class Credential:
 
     Attributes:
         name: The name that commands see as `ApplyContext.caller`, and by which it is revoked.
-        role: "read", "write" or "operator".
+        role: "read", "write", "operator" or "repair".
         prefixes: The prefixes of the `KeyValue` keys that it may use. Without any, it may use all.
         allow: The names of the commands and queries that it may call. Without any, it may call all.
         allow_watch: True if it may watch events.
