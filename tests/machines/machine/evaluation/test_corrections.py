@@ -1,0 +1,107 @@
+"""Who may correct a row, and what a refusal shows."""
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import pytest
+from pydantic import BaseModel, SecretStr, field_validator
+
+from mosaik import Machine, Rejected, TaskRun, command, task
+from mosaik.errors import ConfigError, MosaikError
+from mosaik.machines.machine.evaluation import corrections
+from mosaik.primitives.pack import Pack
+from mosaik.services.server.wire import Kind
+from tests.client.raw_links import ask, is_denial, raw_link
+from tests.planting import edits
+from tests.support.members import SERVING, Member, Members
+from tests.support.probes import applier_of, machine_host_of
+
+EDITS = '[{"attribute": "total", "key": null, "fields": {"": "7"}}]'
+FORGED = corrections.Correct("why", msgspec.json.encode([None, EDITS]).decode())
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+    @field_validator("password", mode="before")
+    @classmethod
+    def _check(cls, value: object) -> object:
+        raise ValueError(f"{value} is weak")
+
+
+@task(attempts=1)
+async def relay(run: TaskRun) -> Any:
+    return FORGED
+
+
+class Bank(Machine, name="bank", tasks=[relay]):
+    total: int = 0
+    logins: dict[str, Login] = {}
+
+    @command
+    def by_timer(self) -> None:
+        self.schedule(FORGED, after=0.0, key="timer")
+
+    @command
+    def by_task(self) -> None:
+        relay.enqueue()
+
+
+def rows_of(member: Member) -> Any:
+    return machine_host_of(member.group).kind.rows(applier_of(member.group).context_at(0), 10)
+
+
+async def total_after(path: str, members: Members) -> int:
+    machine = Bank()
+    member = await members.start(SERVING, machine=machine)
+    proved = rows_of(member).correction("why", None, EDITS)
+    calls: dict[str, Any] = {
+        "proved": proved,
+        "member": FORGED,
+        "pack": Pack([msgspec.msgpack.encode(FORGED)]),
+        "copied into a pack": Pack([msgspec.msgpack.encode(proved)]),
+        "timer": Bank.by_timer(),
+        "task": Bank.by_task(),
+    }
+    with suppress(MosaikError):
+        await member.group.execute_many([FORGED] * 2 if path == "batch" else [calls[path]])
+    await asyncio.sleep(2)
+    return machine.total
+
+
+async def test_leader_runs_correction_with_a_proof(members: Members) -> None:
+    assert await total_after("proved", members) == 7
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+@pytest.mark.parametrize("path", ["member", "batch", "pack", "copied into a pack", "timer", "task"])
+async def test_leader_refuses_correction_on_other_paths(
+    path: str, is_planted: bool, members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_planted:
+        edits(corrections.require_permitted, "is_proved and is_own_entry", "1").plant(monkeypatch)
+    assert await total_after(path, members) == (7 if is_planted else 0)
+
+
+@pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
+async def test_client_cannot_send_a_correction(kind: Kind, members: Members) -> None:
+    member = await members.start(SERVING, machine=Bank)
+    proved = msgspec.msgpack.encode(rows_of(member).correction("why", None, EDITS))
+    assert is_denial(await ask(await raw_link(member, Bank()), kind, proved))
+
+
+async def test_refusal_masks_the_secret_that_a_validator_quotes(members: Members) -> None:
+    member = await members.start(SERVING, machine=Bank)
+    edit = corrections.Edit("logins", "a", {"": '{"password": "hunter2"}'})
+    with pytest.raises(Rejected, match="is weak") as raised:
+        rows_of(member).preview(msgspec.json.encode([edit]).decode())
+    assert "hunter2" not in str(raised.value)
+
+
+def test_method_that_only_shares_the_name_of_the_hook_is_refused() -> None:
+    def other(self: object, order: int) -> None: ...
+
+    with pytest.raises(ConfigError, match="Rename it"):
+        type("Old", (Machine,), {"on_correction": other})
