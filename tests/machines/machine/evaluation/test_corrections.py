@@ -8,13 +8,19 @@ import msgspec
 import pytest
 from pydantic import BaseModel, SecretStr, field_validator
 
-from mosaik import Machine, Rejected, TaskRun, command, task
-from mosaik.errors import ConfigError, MosaikError
+from mosaik import Machine, PermissionDenied, Rejected, TaskRun, command, task
+from mosaik.client.operator import fetch_rows
+from mosaik.encoding.codec import Codec
+from mosaik.errors import CodecError, ConfigError, MosaikError
+from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine.evaluation import corrections
 from mosaik.primitives.pack import Pack
+from mosaik.services.server.admission import authorize
+from mosaik.services.server.operations import PreviewCorrection
 from mosaik.services.server.wire import Kind
 from tests.client.raw_links import ask, is_denial, raw_link
 from tests.planting import edits
+from tests.support.fakes import KEY
 from tests.support.members import SERVING, Member, Members
 from tests.support.probes import applier_of, machine_host_of
 
@@ -85,11 +91,33 @@ async def test_leader_refuses_correction_on_other_paths(
     assert await total_after(path, members) == (7 if is_planted else 0)
 
 
+@pytest.mark.parametrize("is_planted", [False, True])
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
-async def test_client_cannot_send_a_correction(kind: Kind, members: Members) -> None:
+async def test_member_denies_a_correction_from_a_client(
+    kind: Kind, is_planted: bool, members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_planted:
+        edits(authorize, "isinstance(request, InternalCommand)", "0").plant(monkeypatch)
     member = await members.start(SERVING, machine=Bank)
-    proved = msgspec.msgpack.encode(rows_of(member).correction("why", None, EDITS))
-    assert is_denial(await ask(await raw_link(member, Bank()), kind, proved))
+    call = msgspec.msgpack.encode(corrections.Correct("", ""))
+    assert is_denial(await ask(await raw_link(member, Bank()), kind, call)) != is_planted
+
+
+async def test_only_the_role_repair_previews_a_correction(members: Members) -> None:
+    member = await members.start(SERVING, machine=Bank)
+    async with member.operator(key=KEY.issue("ada", role="repair")) as operator:
+        assert (await fetch_rows(operator, PreviewCorrection(EDITS))).changes
+    async with member.operator(key=KEY.issue("repair.bob", role="operator")) as operator:
+        with pytest.raises(PermissionDenied, match="needs the role repair"):
+            await fetch_rows(operator, PreviewCorrection(EDITS))
+    for limit in dict[str, Any](prefixes=["a"]), dict[str, Any](allow=["a"]):
+        with pytest.raises(ConfigError, match="takes no"):
+            KEY.issue("ada", role="repair", **limit)
+
+
+def test_machine_of_the_etcd_port_cannot_decode_a_correction() -> None:
+    with pytest.raises(CodecError):
+        Codec[Any](KeyValue().command_type).decode(msgspec.msgpack.encode(FORGED))
 
 
 async def test_refusal_masks_the_secret_that_a_validator_quotes(members: Members) -> None:
