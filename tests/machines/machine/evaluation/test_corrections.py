@@ -2,16 +2,18 @@
 
 import asyncio
 from contextlib import suppress
-from typing import Any
+from dataclasses import dataclass
+from typing import Annotated, Any
 
 import msgspec
 import pytest
 from pydantic import BaseModel, SecretStr, field_validator
 
-from mosaik import Machine, PermissionDenied, Rejected, TaskRun, command, task
+from mosaik import IndexOf, Machine, PermissionDenied, Rejected, Table, TaskRun, command, task
 from mosaik.client.operator import fetch_rows
+from mosaik.config import ClientsSection
 from mosaik.encoding.codec import Codec
-from mosaik.errors import CodecError, ConfigError, MosaikError
+from mosaik.errors import AdminDisabled, CodecError, ConfigError, DuplicateKey, MosaikError
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine.evaluation import corrections
 from mosaik.primitives.pack import Pack
@@ -19,6 +21,7 @@ from mosaik.services.server.admission import authorize
 from mosaik.services.server.operations import PreviewCorrection
 from mosaik.services.server.wire import Kind
 from tests.client.raw_links import ask, is_denial, raw_link
+from tests.client.settings import serving_with
 from tests.planting import edits
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Member, Members
@@ -42,9 +45,28 @@ async def relay(run: TaskRun) -> Any:
     return FORGED
 
 
+@dataclass
+class User:
+    email: str
+    age: int
+
+    def __post_init__(self) -> None:
+        if self.age < 0:
+            raise ValueError("age is negative")
+
+
 class Bank(Machine, name="bank", tasks=[relay]):
     total: int = 0
     logins: dict[str, Login] = {}
+
+    users: dict[int, User] = {1: User("a", 1), 2: User("b", 2)}
+    by_email: Annotated[Table[str, int], IndexOf("users", "email")]
+
+    def on_correction(self, attribute: str, key: Any, before: Any, after: Any) -> None:
+        if attribute == "users":
+            if after is None:
+                raise Rejected("users stay")
+            self.total += after.age - before.age
 
     @command
     def by_timer(self) -> None:
@@ -133,3 +155,31 @@ def test_method_that_only_shares_the_name_of_the_hook_is_refused() -> None:
 
     with pytest.raises(ConfigError, match="Rename it"):
         type("Old", (Machine,), {"on_correction": other})
+
+
+async def test_correction_keeps_the_rules_of_the_machine(members: Members) -> None:
+    machine = Bank()
+    member = await members.start(SERVING, machine=machine)
+
+    async def change(fields: dict[str, str] | None, expected: int | None = None) -> None:
+        text = msgspec.json.encode([corrections.Edit("users", "1", fields)]).decode()
+        await member.group.execute(rows_of(member).correction("why", expected, text))
+
+    for fields, reason in ({"age": "x"}, "int"), ({"age": "-1"}, "negative"), (None, "users stay"):
+        with pytest.raises(Rejected, match=reason):
+            await change(fields)
+    with pytest.raises(DuplicateKey):
+        await change({"email": "b"})
+    with pytest.raises(Rejected, match="has changed"):
+        await change({"age": "5"}, expected=1)
+    await change({"age": "5"})
+    await change({"email": "c"})
+    assert (machine.users[1], machine.total) == (User("c", 5), 4)
+    assert dict(machine.by_email) == {"b": 2, "c": 1}
+
+
+async def test_member_without_allow_admin_refuses_a_correction(members: Members) -> None:
+    member = await members.start(serving_with(ClientsSection(allow_admin=False)), machine=Bank)
+    async with member.operator() as operator:
+        with pytest.raises(AdminDisabled):
+            await fetch_rows(operator, PreviewCorrection(EDITS))
