@@ -60,7 +60,7 @@ class Bank(Machine, name="bank", tasks=[relay]):
     logins: dict[str, Login] = {}
 
     users: dict[int, User] = {1: User("a", 1), 2: User("b", 2)}
-    by_email: Annotated[Table[str, int], IndexOf("users", "email")]
+    by_email: Annotated[Table[str, int], IndexOf("users", "email", unique=True)]
 
     def on_correction(self, attribute: str, key: Any, before: Any, after: Any) -> None:
         if attribute == "users":
