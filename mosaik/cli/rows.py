@@ -1,10 +1,12 @@
 """Formats the change of a row, which is one item of a `Machine`'s attribute, as JSON or as a diff."""
 
+from collections.abc import Iterator
 from typing import Any
 
 from mosaik._util.logging import printable
 from mosaik.admin.state import NoValue, RowChange
 from mosaik.admin.state.text import to_json, value_text
+from mosaik.primitives.call_names import NAME_FIELD
 
 
 def change_fields(change: RowChange) -> dict[str, Any]:
@@ -18,10 +20,25 @@ def change_fields(change: RowChange) -> dict[str, Any]:
 
 
 def format_change(change: RowChange) -> list[str]:
-    """Format a change as the lines of a diff."""
+    """Format a change as the lines of a diff. Of a record or a dict, only the changed fields are shown."""
     row = change.attribute + ("" if change.key is None else f"[{value_text(change.key)}]")
+    before, after = (
+        it if type(it) is NoValue else to_json(it) for it in (change.before, change.after)
+    )
+    lines = [*_diff(row, before, after)]
     return [
-        printable(f"{sign} {row} = {value_text(value)}")
-        for sign, value in (("-", change.before), ("+", change.after))
-        if value is not NoValue.ABSENT
+        *map(printable, lines or [f"~ {row} differs in a part that is not shown, such as a secret"])
     ]
+
+
+def _diff(path: str, before: Any, after: Any) -> Iterator[str]:
+    """Compare two JSON forms, which unlike the values cannot contain themselves."""
+    has_fields = before.__class__ is after.__class__ is dict
+    if has_fields and before.get(NAME_FIELD) == after.get(NAME_FIELD):
+        for name in before | after:
+            step = f".{name}" if name.isidentifier() else f"[{value_text(name)}]"
+            yield from _diff(path + step, *(it.get(name, NoValue.ABSENT) for it in (before, after)))
+    elif value_text(before) != value_text(after):  # Python takes 1, 1.0 and True as equal.
+        for sign, value in ("-", before), ("+", after):
+            if value is not NoValue.ABSENT:
+                yield f"{sign} {path} = {value_text(value)}"

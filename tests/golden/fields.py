@@ -18,6 +18,7 @@ from mosaik.cli.node.reloads import Result
 from mosaik.cli.schema.file import SchemaFile
 from mosaik.client.parent_node import _ParentNode
 from mosaik.encoding.wire_type import DequeBox, TupleBox
+from mosaik.machines.machine.replication.applied_rows import Excerpt
 from mosaik.machines.machine.sweeps.store import Sweep
 from mosaik.machines.schema.contents import SpecContents
 from mosaik.primitives.entry import InternalCommand
@@ -32,7 +33,7 @@ __all__ = ["list_fields"]
 
 _IN_THE_LOG: Final = (SpecContents, Sweep, Pack, TupleBox, DequeBox)
 _IN_FILES: Final = (ManifestEntry, MoveRecord, RecoveryPlan, SchemaFile)
-_BETWEEN_NODES: Final = (RecordedSchema, ResourceReport, TimerReport)
+_BETWEEN_NODES: Final = (Excerpt, RecordedSchema, ResourceReport, TimerReport)
 #: A reload may start a member and workers of a later release than their supervisor's.
 _ON_ONE_HOST: Final = (Launch, Notice, Request, Result, _ParentNode)
 _RESERVED_NAME: Final = re.compile(r'^\w+: Final = ("@[^"]*"|"mosaik [a-z ]+ \d+")', re.MULTILINE)

@@ -142,6 +142,19 @@ class State:
         return rows.size_of(name)[1] if name in rows.heads else 0
 
 
+def indexed_row(state: State, index: str, key: Any) -> tuple[str, Any] | None:
+    """Return the attribute and the value of the row at ``key`` to which an entry of ``index`` points.
+
+    Return None if the attribute ``index`` is no index.
+    """
+    attributes = state._attributes  # pyright: ignore[reportPrivateUsage]
+    declared = attributes.classes.schema.attributes.get(attributes.names().get(index, index))
+    if declared is None or declared.index is None:
+        return None
+    source = attributes.label(declared.index.source)
+    return next(((source, value) for it, value in state.rows(source, key) if it == key), None)
+
+
 def _describe_types(schema: Schema) -> dict[str, str]:
     """Return the type of each attribute by its stored name. Types are spelled as the code has them."""
     labels = {tag: cls.label for tag, cls in schema.classes.items() if cls.label}

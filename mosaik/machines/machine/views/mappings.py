@@ -206,7 +206,7 @@ class TableView(_MappingView, Table[Any, Any]):
         return self._elements.iterate(ITEMS, reverse, "", low, high)
 
 
-def _identity(key: Any) -> Cell:
+def key_identity(key: Any) -> Cell:
     """Return the form of a dict key by which its row is looked up.
 
     Equal keys, such as 1 and 1.0, share it.
@@ -234,13 +234,13 @@ class DictView(_MappingView):
         elements.access.check()
         if (type(key) is str and key.isascii()) or (type(key) is int and key.bit_length() < 64):
             return elements.rows.find(key)
-        sort_key = elements.rows.find(identity := _identity(key))
+        sort_key = elements.rows.find(identity := key_identity(key))
         if sort_key is not None and type(identity) is bytes and MEMBER in identity:
             require_same_key(elements.key(elements.row(sort_key)[0]), key)
         return sort_key
 
     def _add(self, key: Any, value: Any) -> None:
-        elements, cell = self._elements, _identity(key)
+        elements, cell = self._elements, key_identity(key)
         if cell is not key:
             cell = join_key((cell, elements.access.encode(key, f"{elements.where}[key]")))
         elements.put(elements.beyond(-1), cell, value)
