@@ -67,7 +67,7 @@ PLAIN: list[Any] = [
     "",
 ]
 KEYS: list[Any] = [*PLAIN, UUID(int=5), date(2026, 3, 1), "2026-03-01", ("a", (Color.RED, b"1"))]
-KEYS += [Color.RED, *TIMES, Decimal("1.10")]
+KEYS.extend([Color.RED, *TIMES, Decimal("1.10")])
 
 
 Part = str | int | float | bytes | UUID | date | Color | None
@@ -127,13 +127,15 @@ async def run(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> Run:
-    """Start an encrypted member with three users, and return a function that runs ``mosaik state``."""
+    """Start an encrypted member with three users on disk. Return a function that runs ``mosaik state``."""
     monkeypatch.chdir(tmp_path)
     KEY.write_file("group.key")
     (secret := EncryptionKey.generate()).write_file("data.key")
     network = {"name": "app", "encryption_key": secret}
     member = await members.add(OVER_TLS, network=network, directory=Path("node"))
-    group = await member.start(machine=Users, storage="sqlite")
+    group = await member.start(
+        machine=Users, storage="sqlite", steps=lambda it: it.with_row_storage("file")
+    )
     await group.execute(Users.add(0, 3))
 
     async def run(

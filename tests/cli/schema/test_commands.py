@@ -284,6 +284,7 @@ async def test_state_and_log_have_the_names_of_the_code_in_force(project: Projec
     new = '{"@": "Sale", "kind": "USUAL", "phone": "", "currency": "EUR"}'
     async with project.node(auto_upgrade=False) as group:
         assert old in (await project.run("state show orders"))[1]
+        assert old in (await project.run("state show orders a"))[1]
         await group.upgrade()
         await group.execute(project.module.Shop.put(project.module.Request(name="b")))
         _, text = await project.run("state show")
@@ -291,6 +292,7 @@ async def test_state_and_log_have_the_names_of_the_code_in_force(project: Projec
         assert "IndexOf('sales', 'phone')" in text
         for name in ("sales", "orders"):
             assert (await project.run(f"state show {name}"))[1].count(new) == 2
+            assert new in (await project.run(f"state show {name} b"))[1]
             _, text = await project.run(f"state history {name}")
             assert (text.count(old), text.count(new)) == (1, 1)
     _, text = await project.run("log dump sqlite --data-dir data --json")

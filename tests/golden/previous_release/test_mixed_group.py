@@ -14,6 +14,7 @@ import pytest
 from bench.commits import wrapper_of
 from bench.report import ROOT
 from mosaik import Operator
+from mosaik.cli import main
 from mosaik.errors import GroupError
 from mosaik.testing import Cluster, ClusterNode
 from tests.golden.previous_release.client import TIMEOUT
@@ -146,3 +147,24 @@ async def test_previous_release_is_not_told_of_a_dropped_voter_and_opens_its_rec
         await status_by(ROOT, new, *wait, "--voters", "4")
         await lead(cluster, absent)
         assert await status_by(ROOT, new, *wait) == []
+
+
+async def test_state_show_reads_a_key_from_a_member_of_the_previous_release(
+    tmp_path: Path, previous: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = Cluster(
+        tmp_path,
+        nodes=1,
+        machine=f"{Ledger.__module__}:Ledger",
+        consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
+        wrapper=wrapper_of(Path()),
+    )
+    (node,) = cluster
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(cluster.kill)
+        await start([(node, previous)])
+        config = str(node.data_dir.with_suffix(".toml"))
+        line = ["state", "show", "receipts", "none", "--config", config]
+        assert await asyncio.to_thread(main, line) == 5
+    assert "fetching a backup" in (errors := capsys.readouterr().err)
+    assert "has no row 'none'" in errors

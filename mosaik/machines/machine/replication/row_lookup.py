@@ -20,7 +20,6 @@ from enum import Enum, Flag
 from functools import reduce
 from itertools import product
 from math import prod
-from operator import or_
 from typing import Any, Final
 from uuid import UUID
 
@@ -33,7 +32,7 @@ from mosaik.state_machine.values.keys import table_sort_key_of
 #: The most keys that one text may stand for, and the most characters of a text. They bound the time for
 #: which a lookup holds the event loop.
 _MAX_KEYS: Final = 256
-_MAX_TEXT: Final = 4096
+_MAX_TEXT: Final = 1024
 #: Each reads the printed form of one type, or raises an error.
 _PARSERS: Final[tuple[Callable[[str], Any], ...]] = (
     lambda text: bytes.fromhex(text[2:]) if text.startswith("0x") else text,
@@ -88,11 +87,11 @@ def _keys_of(printed: Any, enums: Sequence[type[Enum]]) -> list[Any]:
 def _members(printed: Any, enums: Sequence[type[Enum]]) -> Iterator[Enum]:
     """Yield the enum members with this name. The empty combination of flags has none, and is printed as 0."""
     for cls in enums:
-        if printed.__class__ is str:
+        if isinstance(printed, str):
             named: dict[str, Any] = {stored_member_name(it): it for it in cls.__members__.values()}
             named |= cls.__members__
             with suppress(KeyError, TypeError):
-                yield reduce(or_, [named[each] for each in printed.split("|")])
+                yield reduce(lambda a, b: a | b, [named[each] for each in printed.split("|")])
         elif printed.__class__ is int and printed == 0 and issubclass(cls, Flag):
             yield cls(0)
 
