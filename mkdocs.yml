@@ -69,6 +69,7 @@ nav:
       - how-to/use-a-client.md
       - how-to/run-tasks.md
       - how-to/inspect-the-state.md
+      - how-to/correct-rows.md
       - how-to/upgrade-an-application.md
       - how-to/search-for-bugs.md
       - how-to/implement-state-machine.md

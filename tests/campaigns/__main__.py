@@ -18,6 +18,7 @@ from tests.campaigns.workloads.backups.workload import Backups
 from tests.campaigns.workloads.clients.calls import ClientCounter, ClientHistory
 from tests.campaigns.workloads.clients.fencing import Fencing
 from tests.campaigns.workloads.clients.watchers import Watchers
+from tests.campaigns.workloads.corrections import Corrections
 from tests.campaigns.workloads.endurance.workload import Endurance
 from tests.campaigns.workloads.keys.workload import Keys
 from tests.campaigns.workloads.kills import Kills
@@ -30,7 +31,7 @@ from tests.storage.backends.sql.servers import KINDS, start_private_server
 
 _CLASSES: Final[list[type[Workload]]] = [
     *(Keys, Tasks, Backups, Leases, Witnesses, MixedCode),
-    *(Kills, Restarts, Endurance, ClientCounter, ClientHistory, Fencing, Watchers),
+    *(Kills, Restarts, Endurance, ClientCounter, ClientHistory, Fencing, Watchers, Corrections),
 ]
 _WORKLOADS: Final = {each.name: each for each in _CLASSES}
 _ALL: Final = "mixed-code tasks leases witnesses keys:keys=2000 backups:kills=2,points=5,outage=20"

@@ -1,0 +1,84 @@
+"""`Operator.apply_correction`, when the leader dies between the append and the answer."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from mosaik import Machine, command, query
+from mosaik.client.corrections import RowEdit
+from mosaik.errors import OutcomeUnknown, Rejected
+from mosaik.services.server import operations
+from tests.support.members import Member, Members
+
+EDITS = [RowEdit("prices", "tea", value=2)]
+
+
+class Prices(Machine, name="prices"):
+    prices: dict[str, int] = {"tea": 1}
+
+    @command
+    def put(self, price: int) -> None:
+        self.prices["tea"] = price
+
+    @query
+    def get(self) -> int:
+        return self.prices["tea"]
+
+
+async def form(members: Members) -> list[Member]:
+    formed = await members.form(3, machine=Prices, network={"name": "app"}, memory_links=True)
+    await formed[0].group.execute(Prices.put(1))
+    return formed
+
+
+@pytest.mark.parametrize("then", ["nothing", "revert", "lose the quorum"])
+async def test_correction_whose_leader_dies_before_answering_is_applied_once(
+    members: Members, monkeypatch: pytest.MonkeyPatch, then: str
+) -> None:
+    leader, second, third = await form(members)
+    correct_rows, indices, may_repeat = (
+        vars(operations)["correct_rows"],
+        list[int](),
+        asyncio.Event(),
+    )
+    has_died = asyncio.Event()
+
+    async def die_before_answering(*arguments: Any) -> int:
+        if indices:
+            await may_repeat.wait()
+            return await correct_rows(*arguments)
+        indices.append(await correct_rows(*arguments))
+        members.world.hub.crash(leader.peer)
+        if then == "lose the quorum":
+            members.world.hub.crash(third.peer)
+        has_died.set()
+        return await asyncio.Future[int]()
+
+    monkeypatch.setattr(operations, "correct_rows", die_before_answering)
+    async with leader.operator(bootstrap=[each.addresses[0] for each in members]) as operator:
+        preview = await operator.preview_correction(EDITS, reason="why")
+        applying = asyncio.create_task(operator.apply_correction(preview))
+        await has_died.wait()
+        if then == "revert":
+            await second.group.execute(Prices.put(1))
+        may_repeat.set()
+        if then == "lose the quorum":
+            with pytest.raises(OutcomeUnknown, match="Read `mosaik state history` before"):
+                await applying
+        else:
+            assert [await applying] == indices
+            assert await second.group.query(Prices.get()) == (1 if then == "revert" else 2)
+
+
+async def test_correction_of_a_row_that_changed_since_its_preview_stays_rejected(
+    members: Members,
+) -> None:
+    leader, *_ = await form(members)
+    async with leader.operator() as operator:
+        preview = await operator.preview_correction(EDITS, reason="why")
+        for price in (5, 1):
+            await leader.group.execute(Prices.put(price))
+            with pytest.raises(Rejected, match="changed since"):
+                await operator.apply_correction(preview)
+            assert await leader.group.query(Prices.get()) == price
