@@ -50,8 +50,6 @@ async def test_correction_whose_leader_dies_before_answering_is_applied_once(
             return await correct_rows(*arguments)
         indices.append(await correct_rows(*arguments))
         members.world.hub.crash(leader.peer)
-        if then == "lose the quorum":
-            members.world.hub.crash(third.peer)
         has_died.set()
         return await asyncio.Future[int]()
 
@@ -60,6 +58,9 @@ async def test_correction_whose_leader_dies_before_answering_is_applied_once(
         preview = await operator.preview_correction(EDITS, reason="why")
         applying = asyncio.create_task(operator.apply_correction(preview))
         await has_died.wait()
+        await leader.stop()  # Its links are cut, but it would dial the others again.
+        if then == "lose the quorum":
+            await third.stop()
         if then == "revert":
             await second.group.execute(Prices.put(1))
         may_repeat.set()
