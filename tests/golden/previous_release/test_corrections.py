@@ -99,7 +99,10 @@ async def test_manual_finds_corrects_and_audits_a_row_of_a_mixed_group_under_wri
             assert difference == 'sold["A1"]\n  holder: "anne" -> "ann"\n'
             assert await run(show) in PAGE.read_text()
             for history in await asyncio.gather(run(audit), run(audit, release=previous)):
-                assert "Misspelled, case 4711" in history.partition(f"\n{int(outcome)} ")[2]
+                assert (
+                    "Misspelled, case 4711"
+                    in history.partition(f"\n{outcome.partition('.')[0]} ")[2]
+                )
             assert len(json.loads(await run(apply))["changes"]) == 3
             assert written > before
             stop.set()
