@@ -1,15 +1,18 @@
 """Formats the change of a row, which is one item of a `Machine`'s attribute, as JSON or as a diff."""
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mosaik._util.logging import printable
 from mosaik.admin.state import NoValue, RowChange
 from mosaik.admin.state.text import to_json, value_text
 from mosaik.primitives.call_names import NAME_FIELD
 
+if TYPE_CHECKING:
+    from mosaik.client.corrections import CorrectedRow
 
-def change_fields(change: RowChange) -> dict[str, Any]:
+
+def change_fields(change: "RowChange | CorrectedRow") -> dict[str, Any]:
     """Return the JSON fields of a changed row: its attribute, its key, and its values before and after.
 
     A value that does not exist, such as the value before an insert, is left out.
@@ -19,7 +22,7 @@ def change_fields(change: RowChange) -> dict[str, Any]:
     return {"attribute": change.attribute, **present}
 
 
-def format_change(change: RowChange) -> list[str]:
+def format_change(change: "RowChange | CorrectedRow") -> list[str]:
     """Format a change as the lines of a diff. Of a record or a dict, only the changed fields are shown."""
     row = change.attribute + ("" if change.key is None else f"[{value_text(change.key)}]")
     before, after = (

@@ -72,7 +72,7 @@ async def test_correcting_commands_explain_each_mistake_and_write_only_when_conf
         line % '"fields": {"count": 9}' + line % '"fields": {"x": 1}', 1
     )
     assert not json.loads(await run(f"{edit} --dry-run --json"))["applied"]
-    assert "  count: 1 -> 2\nApplied at" in await run(edit, 0, "correct\n")
+    assert ".count = 2\nApplied at" in await run(edit, 0, "correct\n")
     assert "already have" in await run(edit)
     result = json.loads(await apply(line % '"fields": {"price": 0.12345678901234567890}', 0))
     assert result["changes"][0]["after"]["price"] == "0.12345678901234567890"

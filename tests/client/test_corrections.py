@@ -47,7 +47,7 @@ async def test_correction_whose_leader_dies_before_answering_is_applied_once(
     async def die_before_answering(*arguments: Any) -> int:
         if indices:
             await may_repeat.wait()
-            return await correct_rows(*arguments)
+            return int(await correct_rows(*arguments))
         indices.append(await correct_rows(*arguments))
         members.world.hub.crash(leader.peer)
         has_died.set()

@@ -13,12 +13,13 @@ from typing import Annotated, Any
 import pytest
 
 from mosaik import CommandFailed, Machine, Rejected, Since, Table, command
-from mosaik.admin.state import EnumMember, NoValue, Record, StateReader, changes
+from mosaik.admin.state import EnumMember, NoValue, Record, StateReader
 from mosaik.admin.state.attributes import Attributes
 from mosaik.admin.state.replay import Replay
 from mosaik.cli import main
 from mosaik.machines import ApplyContext
 from mosaik.machines.machine.evaluation import parts
+from mosaik.machines.machine.evaluation.effects import touched_by
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.replica.apply.host import MachineHost
 from tests.planting import edits, returns
@@ -191,7 +192,7 @@ async def test_comparison_detects_planted_bugs(
         edits(Replay.apply, "self._parts.apply(entry)", "pass"),
         edits(StateReader._entries, "entry.index > covered", "True"),
         edits(Attributes.elements, "sort_key - first", "sort_key"),
-        edits(changes.touched_by, "[*name, *name.values()]", "[]"),
+        edits(touched_by, "[*name, *name.values()]", "[]"),
     ):
         with monkeypatch.context() as patch:
             bug.plant(patch)

@@ -96,7 +96,7 @@ async def test_manual_finds_corrects_and_audits_a_row_of_a_mixed_group_under_wri
             before = written
             assert await run(find) in PAGE.read_text()
             difference, _, outcome = (await run(correct)).partition("Applied at index ")
-            assert difference == 'sold["A1"]\n  holder: "anne" -> "ann"\n'
+            assert difference == '- sold["A1"].holder = "anne"\n+ sold["A1"].holder = "ann"\n'
             assert await run(show) in PAGE.read_text()
             for history in await asyncio.gather(run(audit), run(audit, release=previous)):
                 assert (
