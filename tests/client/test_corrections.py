@@ -9,6 +9,7 @@ from mosaik import Machine, command, query
 from mosaik.client.corrections import RowEdit
 from mosaik.errors import OutcomeUnknown, Rejected
 from mosaik.services.server import operations
+from tests.support.fakes import KEY
 from tests.support.members import Member, Members
 
 EDITS = [RowEdit("prices", "tea", value=2)]
@@ -32,11 +33,15 @@ async def form(members: Members) -> list[Member]:
     return formed
 
 
-@pytest.mark.parametrize("then", ["nothing", "revert", "lose the quorum"])
+@pytest.mark.parametrize("then", ["nothing", "revert", "lose the quorum", "other keys"])
 async def test_correction_whose_leader_dies_before_answering_is_applied_once(
     members: Members, monkeypatch: pytest.MonkeyPatch, then: str
 ) -> None:
     leader, second, third = await form(members)
+    if then == "other keys":  # The next leader gives the repeated command other proofs.
+        both = KEY.successor()
+        for each in (second, third):
+            await each.group.replace_key(both)
     correct_rows, indices, may_repeat = (
         vars(operations)["correct_rows"],
         list[int](),
@@ -64,7 +69,7 @@ async def test_correction_whose_leader_dies_before_answering_is_applied_once(
         if then == "revert":
             await second.group.execute(Prices.put(1))
         may_repeat.set()
-        if then == "lose the quorum":
+        if then in ("lose the quorum", "other keys"):
             with pytest.raises(OutcomeUnknown, match="Read `mosaik state history` before"):
                 await applying
         else:

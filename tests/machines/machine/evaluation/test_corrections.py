@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import msgspec
 import pytest
-from pydantic import BaseModel, SecretStr, field_validator
+from pydantic import BaseModel, Field, SecretStr, field_validator
 
 from mosaik import IndexOf, Machine, PermissionDenied, Rejected, Table, TaskRun, command, task
 from mosaik.client.operator import fetch_rows
@@ -142,12 +142,70 @@ def test_machine_of_the_etcd_port_cannot_decode_a_correction() -> None:
         Codec[Any](KeyValue().command_type).decode(msgspec.msgpack.encode(FORGED))
 
 
-async def test_refusal_masks_the_secret_that_a_validator_quotes(members: Members) -> None:
+async def test_refusal_withholds_the_text_of_a_validator_if_the_row_can_hold_a_secret(
+    members: Members,
+) -> None:
     member = await members.start(SERVING, machine=Bank)
     edit = corrections.Edit("logins", "a", {"": '{"password": "hunter2"}'})
-    with pytest.raises(Rejected, match="is weak") as raised:
+    with pytest.raises(Rejected, match="may quote a secret") as raised:
         rows_of(member).preview(msgspec.json.encode([edit]).decode())
     assert "hunter2" not in str(raised.value)
+
+
+class Person(BaseModel):
+    name: str
+    token: str = Field("default", exclude=True)
+
+
+class Team(BaseModel):
+    people: list[Person]
+    pins: dict[str, str]
+
+    @field_validator("pins")
+    @classmethod
+    def _hash(cls, pins: dict[str, str]) -> dict[str, str]:
+        return {name: f"h({pin})" for name, pin in pins.items()}
+
+
+class Teams(Machine, name="teams"):
+    teams: dict[str, Team] = {}
+
+    @command
+    def found(self) -> None:
+        self.teams["a"] = Team(
+            people=[Person(name="ann", token="STORED")], pins={"x": "1", "y": "2"}
+        )
+
+    def on_correction(self, attribute: str, key: Any, before: Any, after: Any) -> None:
+        if after.people[0].name == "broken":
+            int(after.people[0].token)
+
+
+async def test_correction_neither_changes_nor_shows_what_the_operator_did_not_name(
+    members: Members,
+) -> None:
+    machine = Teams()
+    member = await members.start(SERVING, machine=machine)
+    await member.group.execute(Teams.found())
+
+    async def change(path: str, value: str) -> None:
+        text = msgspec.json.encode([corrections.Edit("teams", "a", {path: value})]).decode()
+        await member.group.execute(rows_of(member).correction("why", None, text))
+
+    refusals = {
+        ("people", '[{"name": "bob"}]'): "lose their hidden parts",
+        ("people.1.name", "bob"): "has 1 items",
+        ("pins.x", "9"): "rewrites all of pins",
+        ("people.0.name", "broken"): "may quote a secret",
+    }
+    for edit, reason in refusals.items():
+        with pytest.raises(Rejected, match=reason) as raised:
+            await change(*edit)
+        assert "STORED" not in str(raised.value)
+    await change("people.0.name", "bob")
+    team = machine.teams["a"]
+    assert (team.people[0].name, team.people[0].token) == ("bob", "STORED")
+    assert team.pins == {"x": "h(1)", "y": "h(2)"}
 
 
 def test_method_that_only_shares_the_name_of_the_hook_is_refused() -> None:
