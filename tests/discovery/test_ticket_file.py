@@ -281,7 +281,7 @@ BUGS: dict[str, tuple[Change, Callable[[Holder], Awaitable[None]]]] = {
         test_foreign_content_stays_on_the_host_and_is_not_quoted,
     ),
     "client sends a foreign token": (
-        edits(_TicketReader.__call__, " or self._subject not in (None, token[1].sub)", ""),
+        edits(_TicketReader._why_withheld, "self._subject in (None, subject)", "True"),
         test_client_withholds_foreign_content,
     ),
     "reports nothing": (skips(TicketFile._report), test_bad_file_is_reported_and_displaces_nothing),

@@ -75,6 +75,10 @@ def test_no_rejection_that_mosaik_raises_shows_its_message() -> None:
         "machines/machine/base.py",
         "machines/machine/evaluation/runner.py",
         "machines/machine/returned/codec.py",
+        # These answer only an `Operator`, and never the application's commands or queries.
+        "machines/machine/evaluation/corrections.py",
+        "machines/machine/replication/row_lookup.py",
+        "services/operations/rows.py",
     }
     for name, text in sources.items():
         if re.search(r"^class \w+\((Rejected|InvalidRequest)", text, re.MULTILINE):

@@ -11,6 +11,7 @@ from mosaik.consensus.messages import Envelope
 from mosaik.encoding.codec import PlainCodec
 from mosaik.primitives.membership import Configuration
 from mosaik.replica.bonds.wire import Raft, SnapshotAvailable, StatusReply, StatusRequest
+from mosaik.replica.identity.credential import Claims
 from mosaik.services.server.operator_protocol import OperatorRequest
 from mosaik.services.status import GroupReport, Histogram
 from mosaik.storage.backup.format import LogHeader
@@ -33,6 +34,7 @@ _WITH_GROUP_SETTINGS = (
 APPENDED: dict[type[msgspec.Struct], list[str]] = {
     **{each: [", dropped_voters=0"] for each in _WITH_GROUP_SETTINGS},
     GroupReport: [", unconnected=[]", f", queue_latency={show(Histogram())}"],
+    Claims: [],  # Nothing is appended, but a new role has taken the place of another in the samples.
     OperatorRequest: [", known_notices=[]"],
     StatusReply: [", unconnected=[]"],
     StatusRequest: ["wants_notices=False"],
