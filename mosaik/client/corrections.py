@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.evaluation.corrections import Edit
+from mosaik.replica.apply.row_messages import Edit
 from mosaik.services.server.operations import ApplyCorrection
 
 #: The limit for the encoded edits. With the reason, they must fit into an operator's request.

@@ -39,8 +39,9 @@ from mosaik._system.gevent import unpatched
 from mosaik._util.interruptions import reraise_interruption
 from mosaik._util.logging import get_logger
 from mosaik.client.calls import Read
-from mosaik.client.connection import Connection, Credentials, connect_directly
+from mosaik.client.connection import Connection, connect_directly
 from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.handshake import Credentials
 from mosaik.errors import CodecError, LinkClosed, MosaikError, ProtocolViolation
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Index

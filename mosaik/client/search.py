@@ -25,7 +25,7 @@ from itertools import chain, takewhile
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from mosaik._util.pacing import jittered, run_staggered
-from mosaik.client.connection import MemberStarting, MemberUnavailable
+from mosaik.client.handshake import MemberStarting, MemberUnavailable
 from mosaik.client.own_cluster import Affiliation, ClusterConflict, OwnCluster
 from mosaik.errors import (
     DialCause,

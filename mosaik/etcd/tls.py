@@ -13,7 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from mosaik.config import EtcdSection
 from mosaik.errors import ConfigError
 from mosaik.primitives.session_header import MAX_NAME
-from mosaik.replica.telemetry.expiries import ExpiryReport, expiry
+from mosaik.replica.telemetry.expiries import expiry
+from mosaik.replica.telemetry.expiry_reports import ExpiryReport
 
 #: What `cryptography` raises for a certificate that only OpenSSL can read.
 UNREADABLE: Final = (ValueError, x509.InvalidVersion, UnsupportedAlgorithm)

@@ -54,8 +54,8 @@ if TYPE_CHECKING:
         BackupReport,
         RestorableRange,
     )
-    from mosaik.services.operations.timers import TimerReport
-    from mosaik.services.purge.progress import MemberPurgeReport, PurgeReport
+    from mosaik.services.operations.reports import TimerReport
+    from mosaik.services.purge.reports import MemberPurgeReport, PurgeReport
     from mosaik.services.status import (
         ActivityReport,
         AttributeSize,
@@ -159,13 +159,13 @@ _HOMES = {
     "LimitReport": "mosaik.services.status",
     "LogReport": "mosaik.services.status",
     "MachineStage": "mosaik.groups.builder",
-    "MemberPurgeReport": "mosaik.services.purge.progress",
+    "MemberPurgeReport": "mosaik.services.purge.reports",
     "MemberReport": "mosaik.services.status",
     "Normal": "mosaik.replica.identity.config",
     "Observer": "mosaik.replica.identity.config",
     "Pending": "mosaik.replica.calls.results",
     "Problem": "mosaik.services.status",
-    "PurgeReport": "mosaik.services.purge.progress",
+    "PurgeReport": "mosaik.services.purge.reports",
     "QueryResultAt": "mosaik.replica.calls.results",
     "Reluctant": "mosaik.replica.identity.config",
     "RestorableRange": "mosaik.services.backup.reports",
@@ -178,7 +178,7 @@ _HOMES = {
     "TaskReport": "mosaik.replica.apply.task_reports",
     "Tasks": "mosaik.groups.tasks",
     "TicketValidator": "mosaik.tickets.validator",
-    "TimerReport": "mosaik.services.operations.timers",
+    "TimerReport": "mosaik.services.operations.reports",
     "Timers": "mosaik.groups.timers",
     "TransferReport": "mosaik.services.status",
     "When": "mosaik.groups.when",

@@ -3,8 +3,13 @@
 import builtins
 
 from mosaik.replica.apply.task_reports import TaskFilter, TaskReport
-from mosaik.services.operations.tasks import check_cancel, check_filter, check_function, check_retry
-from mosaik.services.operations.timers import check_limit
+from mosaik.services.operations.arguments import (
+    check_cancel,
+    check_filter,
+    check_function,
+    check_limit,
+    check_retry,
+)
 from mosaik.services.server.operations import (
     CancelTasks,
     ListTasks,

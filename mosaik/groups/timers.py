@@ -3,7 +3,8 @@
 import builtins
 
 from mosaik._util.validation import check_key
-from mosaik.services.operations.timers import TimerReport, check_limit
+from mosaik.services.operations.arguments import check_limit
+from mosaik.services.operations.reports import TimerReport
 from mosaik.services.server.operations import CancelTimer, ListTimers, Perform, RetryTimer
 
 

@@ -31,7 +31,8 @@ from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.telemetry.activity import Latencies
 from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.replica.turns import SLICE
-from mosaik.services.status import ActivityReport, GroupReport, Histogram, Problem, build_report
+from mosaik.services.status import ActivityReport, GroupReport, Histogram, Problem
+from mosaik.services.status.build import build_report
 from mosaik.services.status.problems.catalog import problem
 from mosaik.services.status.roster import Roster, Totals
 from mosaik.streams import StreamStats

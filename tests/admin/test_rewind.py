@@ -16,6 +16,7 @@ from mosaik.errors import NotRetained, StorageError
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.entry import EntryKind
+from mosaik.services.server.handlers import run_operation
 from mosaik.services.server.operations import Revoke
 from mosaik.storage.backup.point import Moment, parse_point
 from tests.admin.logs import entries_of
@@ -50,7 +51,7 @@ async def test_restore_at_every_index_has_that_state_and_all_revocations(tmp_pat
         for text in "ab":
             await group.execute(Notes.add(text))
             added[text] = group.applied
-            await Revoke(text).run(replica_of(group))
+            await run_operation(replica_of(group), Revoke(text))
             await group.reconfigure(max_voters=len(added))
         await group.reconfigure(max_voters=3)  # The hard state no longer names the first change.
         await group.snapshot()
@@ -86,7 +87,7 @@ async def test_command_says_what_it_leaves_out_and_only_those_commands_can_run_a
         await group.execute(ONE, idempotency_key="kept")
         point = (await group.snapshot()).index
         await group.execute(Counter.Increment(10), idempotency_key="left out")
-        await Revoke("thief").run(replica_of(group))
+        await run_operation(replica_of(group), Revoke("thief"))
         await group.snapshot()
         if is_online:
             await group.backup(backup, history=True)

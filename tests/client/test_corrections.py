@@ -8,7 +8,7 @@ import pytest
 from mosaik import Machine, command, query
 from mosaik.client.corrections import RowEdit
 from mosaik.errors import OutcomeUnknown, Rejected
-from mosaik.services.server import operations
+from mosaik.services.server import handlers
 from tests.support.fakes import KEY
 from tests.support.members import Member, Members
 
@@ -43,7 +43,7 @@ async def test_correction_whose_leader_dies_before_answering_is_applied_once(
         for each in (second, third):
             await each.group.replace_key(both)
     correct_rows, indices, may_repeat = (
-        vars(operations)["correct_rows"],
+        vars(handlers)["correct_rows"],
         list[int](),
         asyncio.Event(),
     )
@@ -58,7 +58,7 @@ async def test_correction_whose_leader_dies_before_answering_is_applied_once(
         has_died.set()
         return await asyncio.Future[int]()
 
-    monkeypatch.setattr(operations, "correct_rows", die_before_answering)
+    monkeypatch.setattr(handlers, "correct_rows", die_before_answering)
     async with leader.operator(bootstrap=[each.addresses[0] for each in members]) as operator:
         preview = await operator.preview_correction(EDITS, reason="why")
         applying = asyncio.create_task(operator.apply_correction(preview))

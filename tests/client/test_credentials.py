@@ -22,7 +22,7 @@ from mosaik import (
 )
 from mosaik._util.logging import RateLimitedLog
 from mosaik.admin.restore import restore_store
-from mosaik.client.connection import authenticate
+from mosaik.client.handshake import authenticate
 from mosaik.config import ClientsSection
 from mosaik.encoding.codec import Codec
 from mosaik.errors import (
@@ -337,7 +337,7 @@ async def test_proof_of_a_credential_cannot_be_replayed(
         return seen[0]
 
     seen: list[bytes] = []
-    monkeypatch.setattr("mosaik.client.connection.transcript", first_transcript)
+    monkeypatch.setattr("mosaik.client.handshake.transcript", first_transcript)
     member = await members.start(SERVING)
     async with member.operator(key=OPS) as operator:
         await operator.status()

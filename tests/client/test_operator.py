@@ -11,7 +11,7 @@ import pytest
 
 from mosaik import GroupKey, Operator
 from mosaik.client import operator as remote
-from mosaik.client.connection import authenticate
+from mosaik.client.handshake import authenticate
 from mosaik.config import ClientsSection
 from mosaik.coordination import Lock
 from mosaik.errors import (
@@ -33,7 +33,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.replica.bonds import statuses
 from mosaik.services.backup.online import stream_group
-from mosaik.services.server import acceptor, operations
+from mosaik.services.server import acceptor, handlers, operations, operator_service
 from mosaik.services.server import operator_protocol as wire
 from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.contract import CloseReason, Link
@@ -291,8 +291,8 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
         started.append(operation)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(wire, "perform", never_finish)
-    monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 0.01)
+    monkeypatch.setattr(operator_service, "perform", never_finish)
+    monkeypatch.setattr(operator_service, "KEEP_ALIVE_INTERVAL", 0.01)
     monkeypatch.setattr(remote, "KEEP_ALIVE_INTERVAL", 0.01)
     member = await members.start(SERVING)
     async with member.operator(timeout=1) as operator:
@@ -313,7 +313,7 @@ async def test_interrupted_listing_is_no_unknown_outcome(
         started.put_nowait(operation)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(wire, "perform", never_finish)
+    monkeypatch.setattr(operator_service, "perform", never_finish)
     member = await members.start(SERVING)
     async with member.operator() as operator:
         listings: list[asyncio.Task[object]] = []
@@ -358,7 +358,7 @@ async def test_faulty_backup_leaves_no_file(
     member = await members.start(SERVING)
     async with member.operator() as operator:
         data = b"".join([piece async for piece in stream_group(replica_of(member.group))])
-        monkeypatch.setattr(operations, "stream_group", stream)
+        monkeypatch.setattr(handlers, "stream_group", stream)
         with pytest.raises(DialError if fault == "interrupted" else CorruptEntry):
             await operator.backup(tmp_path)
     assert not list(tmp_path.iterdir())
@@ -370,8 +370,8 @@ async def test_member_refuses_a_third_backup_and_still_serves_its_status(
     async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
         yield b"x"
 
-    monkeypatch.setattr(operations, "stream_group", stream)
-    monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
+    monkeypatch.setattr(handlers, "stream_group", stream)
+    monkeypatch.setattr(operator_service, "KEEP_ALIVE_INTERVAL", 60)
     member = await members.start(SERVING)
     async with member.operator() as operator:
         request = wire.OperatorRequest(member.group.id, operations.TakeBackup())
@@ -390,15 +390,18 @@ async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_b
         for _ in range(100):
             yield b"x"
 
-    monkeypatch.setattr(operations, "stream_group", stream)
-    monkeypatch.setattr(wire, "_BLOCK_TIMEOUT", 0.05)
-    monkeypatch.setattr(wire, "KEEP_ALIVE_INTERVAL", 60)
+    monkeypatch.setattr(handlers, "stream_group", stream)
+    monkeypatch.setattr(operator_service, "_BLOCK_TIMEOUT", 0.05)
+    monkeypatch.setattr(operator_service, "KEEP_ALIVE_INTERVAL", 60)
     member = await members.start(SERVING)
     async with member.operator() as operator:
         link = await greeted_link(members, operator)
         request = wire.OperatorRequest(member.group.id, operations.TakeBackup())
         link.send(wire.request_codec.encode(request))
-        replies = [wire.reply_codec.decode(await link.receive(10)) for _ in range(wire._WINDOW + 1)]
+        replies = [
+            wire.reply_codec.decode(await link.receive(10))
+            for _ in range(operator_service._WINDOW + 1)
+        ]
     assert b"stored nothing" in replies[-1].data
 
 

@@ -19,7 +19,7 @@ from mosaik.discovery import mdns
 from mosaik.errors import DialError, MosaikError, Offline, QueryOffline
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
-from mosaik.services.server import affiliation, operator_protocol
+from mosaik.services.server import affiliation, operator_service
 from mosaik.services.server.connection import ClientConnection
 from tests.planting import Bug, bug, edits, returns, skips
 from tests.support.fakes import fast
@@ -239,7 +239,7 @@ RULES: dict[Rule, list[Bug]] = {
             edits(ClientConnection.run, "self._cluster.value != self._welcomed_to", "False"),
             edits(Router._run, "not self._search.cluster.accepts(current.status.cluster)", "0"),
         ),
-        bug("the operator's request waits for the join", skips(operator_protocol._require_cluster)),
+        bug("the operator's request waits for the join", skips(operator_service._require_cluster)),
     ],
     client_does_not_return_to_a_cluster_that_it_has_left: [
         bug(

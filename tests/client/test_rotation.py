@@ -7,7 +7,7 @@ import pytest
 from mosaik import PermissionDenied
 from mosaik.errors import LinkClosed, WrongKey
 from mosaik.machines import Counter
-from mosaik.services.server import acceptor, operator_protocol
+from mosaik.services.server import acceptor, operator_service
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 from tests.support.probes import replica_of
@@ -74,7 +74,7 @@ async def test_only_the_new_key_can_finish_or_revoke(members: Members) -> None:
 async def test_open_link_of_an_operator_closes_when_its_key_is_retired(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    monkeypatch.setattr(operator_protocol, "KEEP_ALIVE_INTERVAL", 0.01)
+    monkeypatch.setattr(operator_service, "KEEP_ALIVE_INTERVAL", 0.01)
     member = await members.start(SERVING)
     async with member.operator() as operator:
         link = (await operator._find(None)).link

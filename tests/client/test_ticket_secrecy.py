@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from mosaik import GroupKey
-from mosaik.client import connection
+from mosaik.client import handshake
 from mosaik.client.settings import _TicketReader
 from mosaik.errors import DialError, WrongKey
 from mosaik.machines import Counter
@@ -159,15 +159,15 @@ def test_planted_bug_that_sends_any_content_is_detected(
 
 BUGS: dict[str, tuple[Change, Callable[[Members, pytest.MonkeyPatch], Awaitable[None]]]] = {
     "sends its tickets first": (
-        edits(connection.authenticate, "if entry.entry.tickets", "if False"),
+        edits(handshake.authenticate, "if entry.entry.tickets", "if False"),
         test_node_without_the_key_gets_no_ticket,
     ),
     "asks for the proof with its tickets": (
-        edits(connection._require_proof, ", tickets=tuple", ""),
+        edits(handshake._require_proof, ", tickets=tuple", ""),
         test_node_with_a_false_proof_gets_no_ticket,
     ),
     "takes the proof of another node": (
-        edits(connection._dial_proven, "link.remote in proven", "True"),
+        edits(handshake._dial_proven, "link.remote in proven", "True"),
         test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_the_ticket,
     ),
 }

@@ -18,14 +18,13 @@ from mosaik.cli.node.reloads import Result
 from mosaik.cli.schema.file import SchemaFile
 from mosaik.client.parent_node import _ParentNode
 from mosaik.encoding.wire_type import DequeBox, TupleBox
-from mosaik.machines.machine.replication.applied_rows import Excerpt
 from mosaik.machines.machine.sweeps.store import Sweep
 from mosaik.machines.schema.contents import SpecContents
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.pack import Pack
+from mosaik.replica.apply.row_messages import Excerpt
 from mosaik.replica.telemetry.resource_reports import ResourceReport
-from mosaik.services.operations.recorded_schema import RecordedSchema
-from mosaik.services.operations.timers import TimerReport
+from mosaik.services.operations.reports import RecordedSchema, TimerReport
 from mosaik.storage.data_dir.manifest import ManifestEntry, MoveRecord
 from tests.golden.messages import library_modules, show
 

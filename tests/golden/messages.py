@@ -26,7 +26,7 @@ from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.primitives import pack
 from mosaik.primitives.testimony import Testimony
 from mosaik.replica.apply.task_reports import TaskReport
-from mosaik.services.purge.progress import PurgeReport
+from mosaik.services.purge.reports import PurgeReport
 from mosaik.services.status import GroupReport, SnapshotReport
 from mosaik.state_machine.values import classes
 from mosaik.storage.framework.format.metadata import MetadataCodec

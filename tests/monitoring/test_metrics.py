@@ -22,7 +22,8 @@ from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.entry import HEADER_SIZE
 from mosaik.replica.telemetry.activity import CommandCounts
-from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS, CATALOG
+from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
+from mosaik.services.status.problems.catalog import CATALOG
 from mosaik.services.status.problems.resources import SHORTAGES
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.docs.pages import DOCS

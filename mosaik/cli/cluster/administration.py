@@ -1,18 +1,14 @@
-"""The CLI commands that administer a running group through an `Operator`, other than ``mosaik status``."""
+"""The commands for the members, the leader, the snapshots and the upgrades of a running group."""
 
 import asyncio
 from contextlib import suppress
-from pathlib import Path
 
 import click
 
 from mosaik._util.logging import printable
-from mosaik._util.loops import run_in_thread
-from mosaik._util.validation import did_you_mean
-from mosaik.cli.cluster.connection import Exit, with_keys, with_operator
+from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.cluster.status import format_sweep
-from mosaik.cli.config import load_config
-from mosaik.cli.options import history_option, json_option
+from mosaik.cli.options import json_option
 from mosaik.cli.output import (
     QUARANTINED,
     format_components,
@@ -28,15 +24,10 @@ from mosaik.cli.output import (
     print_warning,
     progress_bar,
 )
-from mosaik.cli.points import point_lines, points_as_json
-from mosaik.client.node_backup import BackupSummary, back_up_groups, summarize
 from mosaik.client.operator import Operator
-from mosaik.client.settings import Settings
-from mosaik.encoding.digest import describe_group, short
-from mosaik.errors import ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
-from mosaik.primitives.encryption import Keys, read_keys, using_keys
+from mosaik.encoding.digest import describe_group
+from mosaik.errors import GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
-from mosaik.replica.identity.config import SETTINGS
 from mosaik.services.status import GroupReport, SnapshotReport
 
 
@@ -194,73 +185,6 @@ def _details(group: GroupReport) -> list[tuple[str, object]]:
 
 
 @click.command()
-@with_keys
-@click.argument("file", type=click.Path())
-@click.option("--all-groups", is_flag=True, help="Back up every group with a configured key.")
-@click.option("--member", metavar="PEER", help="Read from this member.  [default: the leader]")
-@history_option
-@json_option
-async def backup(
-    keys: list[Settings],
-    group: str,
-    file: str,
-    all_groups: bool,
-    member: str | None,
-    history: bool,
-    as_json: bool,
-) -> int:
-    """Back up a running group to FILE.
-
-    The member keeps serving while it sends its snapshot and committed entries, which are verified as they
-    arrive. FILE must not exist. If it is a directory, a file named after the member and the time is
-    created in it.
-
-    With --all-groups, FILE becomes a directory with one file for each group. If the member has further
-    groups, the command names them and exits with status 1.
-
-    The backup is encrypted only if the member has an encryption key. The command prints the index and the
-    time of the backup's last entry, unless reading them needs a key which is not configured here. Restore it
-    with `mosaik log restore`.
-    """
-    with progress_bar("backing up", None, "bytes") as count:
-        if all_groups:
-            target, size = await back_up_groups(
-                keys, file, member, history=history, on_progress=count
-            )
-        else:
-            async with Operator(**keys[0], group=group) as operator:
-                target, size = await operator.backup(
-                    file, member, history=history, on_progress=count
-                )
-    config_file = click.get_current_context().params["config_file"]
-    summary = await run_in_thread(_read_back, Path(target), config_file)
-    points = summary.points if summary else {}
-    result = {"file": target, "bytes": size, "points": points_as_json(points) if summary else None}
-    print_result(result, [f"{target}: {format_size(size)}", *point_lines(points)], as_json=as_json)
-    omitted = summary.omitted if summary and all_groups else []
-    if summary is None and all_groups:
-        print_warning(
-            "without the encryption key, it is unknown whether the member has further groups"
-        )
-    elif omitted:
-        print_warning(
-            f"the backup LACKS the groups {', '.join(map(short, omitted))}. They must run, and the file "
-            "of --config must have a [groups.NAME] with the key_file of each"
-        )
-    return Exit.FAILED if omitted else Exit.OK
-
-
-def _read_back(backup: Path, config_file: str | None) -> BackupSummary | None:
-    """Read a new backup and summarize it, using the configured encryption keys if this user may read them."""
-    config = load_config(config_file, {})
-    keys: Keys = ()
-    with suppress(ConfigError):
-        keys = read_keys(config.storage.key_files(), config.network.allow_group_access)
-    with using_keys(keys), progress_bar("reading it back", None) as advance:
-        return summarize(backup, advance)
-
-
-@click.command()
 @with_operator
 @click.argument("peer", required=False)
 @json_option
@@ -355,35 +279,3 @@ async def _show_progress(operator: Operator) -> None:
                 advance(sweep.done - shown)
                 shown = sweep.done
                 sweep = await first_sweep()
-
-
-def _parse_changes(
-    _context: click.Context, _argument: click.Parameter, pairs: tuple[str, ...]
-) -> dict[str, float]:
-    changes: dict[str, float] = {}
-    for pair in pairs:
-        name, _, value = pair.partition("=")
-        if name not in SETTINGS:
-            raise click.BadParameter(f"unknown setting {name!r}; {did_you_mean(name, SETTINGS)}")
-        try:
-            changes[name] = int(value) if value.isdecimal() else float(value)
-        except ValueError:
-            raise click.BadParameter(f"write {name}=NUMBER, with durations in seconds") from None
-    return changes
-
-
-@click.command(epilog=f"Names: {', '.join(SETTINGS)}.")
-@with_operator
-@click.argument(
-    "changes", metavar="NAME=VALUE...", nargs=-1, required=True, callback=_parse_changes
-)
-@json_option
-async def reconfigure(operator: Operator, changes: dict[str, float], as_json: bool) -> None:
-    """Change timeouts or limits on every member, and print the values in force.
-
-    Durations are in seconds. The change is stored in the log and survives restarts. Leave the nodes'
-    configuration files as they are, because the timeouts there are part of the group id.
-    """
-    settings = await operator.reconfigure(**changes)
-    table = format_table((name, f"{value:.10g}") for name, value in settings.items())
-    print_result(settings, table, as_json=as_json)

@@ -9,7 +9,8 @@ import msgspec
 from click.core import ParameterSource
 
 from mosaik._util.validation import did_you_mean
-from mosaik.cli.cluster.connection import Exit, with_machine
+from mosaik.cli.cluster.clients import with_machine
+from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.cluster.importing.commands import CommandBuilder
 from mosaik.cli.cluster.importing.files import format_of
 from mosaik.cli.cluster.importing.run import FileImport

@@ -14,19 +14,16 @@ import click
 from msgspec.structs import replace
 
 from mosaik._util.logging import get_logger
-from mosaik.cli.config import load_config, load_machine
+from mosaik.cli.config import load_config
 from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
 from mosaik.cli.output import format_error, print_warning
-from mosaik.client import Client
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings, read_settings, select_group
 from mosaik.config import DEFAULT_GROUP, Config
-from mosaik.discovery import DiscoveryConfig
 from mosaik.errors import (
     AdminDisabled,
     ConfigError,
     DialError,
-    GroupMismatch,
     InvalidTicket,
     LeaseLost,
     LockUnavailable,
@@ -36,11 +33,10 @@ from mosaik.errors import (
     UnknownMember,
     WrongKey,
 )
-from mosaik.machines import KeyValue
 from mosaik.replica.identity.credential import Credential
 
 #: A command's body. It takes the connection and its own options, and may return an exit status.
-_Body = Callable[..., Awaitable[int | None]]
+Body = Callable[..., Awaitable[int | None]]
 
 
 class Exit(IntEnum):
@@ -110,17 +106,17 @@ def status_of(error: BaseException | None) -> Exit:
     return _STATUSES.get(type(error), Exit.FAILED)
 
 
-def with_operator(body: _Body) -> Callable[..., int]:
+def with_operator(body: Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with an `Operator` as its first argument."""
 
     async def run(_: Config, settings: Settings, group_id: str, **options: Any) -> int | None:
         async with Operator(**settings, group=group_id) as operator:
             return await body(operator, **options)
 
-    return _command(body, run, takes_id=True)
+    return connected_command(body, run, takes_id=True)
 
 
-def with_keys(body: _Body) -> Callable[..., int]:
+def with_keys(body: Body) -> Callable[..., int]:
     """Give a command the connection options, and support ``--all-groups`` in it.
 
     The command's first argument is a list of connection settings, one for each selected group's key. Its
@@ -136,48 +132,15 @@ def with_keys(body: _Body) -> Callable[..., int]:
     ) -> int | None:
         return await body([settings, *others], group_id, **options)
 
-    return _command(body, run, takes_id=True)
+    return connected_command(body, run, takes_id=True)
 
 
-def with_client(body: _Body) -> Callable[..., int]:
-    """Give a command the connection options, and call it with a connected `KeyValue` client."""
-
-    async def run(_: Config, settings: Settings, **options: Any) -> int | None:
-        try:
-            async with Client(**settings, machine=KeyValue()) as client:
-                return await body(client, **options)
-        except GroupMismatch as error:
-            raise GroupMismatch(
-                "`mosaik kv` and `mosaik lock` need a key that belongs to exactly one KeyValue "
-                "group; `mosaik status` shows the machine of this key's group, and --group selects "
-                f"another. The member says: {error}"
-            ) from None
-
-    return _command(body, run)
-
-
-def with_machine(body: _Body) -> Callable[..., int]:
-    """Give a command the connection options, and call it with a client and the configured machine."""
-
-    async def run(config: Config, settings: Settings, **options: Any) -> int | None:
-        machine = load_machine(config)
-        try:
-            async with Client(**settings, machine=machine) as client:
-                return await body(client, machine, **options)
-        except GroupMismatch as error:
-            raise GroupMismatch(
-                "name the members' machine as package.module:name in the configuration file or in "
-                f"MOSAIK_GROUP__MACHINE. The member says: {error}"
-            ) from None
-
-    return _command(body, run)
-
-
-def with_node(body: _Body) -> Callable[..., int]:
+def with_node(body: Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with a temporary node and the key."""
 
     async def run(config: Config, addresses: Sequence[str], **options: Any) -> int | None:
         from mosaik import GroupKey, Network
+        from mosaik.discovery import DiscoveryConfig
 
         # A failed dial is reported as this command's error, and must not be logged as well.
         logger = get_logger("mosaik.discovery")
@@ -201,20 +164,22 @@ def with_node(body: _Body) -> Callable[..., int]:
                     break
             return await body(node, key, **options)
 
-    return _command(body, run, is_node=True)
+    return connected_command(body, run, is_node=True)
 
 
 def _is_not_about_a_dial(record: logging.LogRecord) -> bool:
     return not any(isinstance(each, DialError) for each in record.args or ())
 
 
-def _command(
-    body: _Body,
+def connected_command(
+    body: Body,
     run: Callable[..., Coroutine[Any, Any, int | None]],
     *,
     takes_id: bool = False,
     is_node: bool = False,
 ) -> Callable[..., int]:
+    """Return a command with the help of ``body`` and the connection options, which calls ``run``."""
+
     @wraps(body)
     def command(
         config_file: str | None, group: str, collection: str | None = None, **options: Any

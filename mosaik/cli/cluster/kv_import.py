@@ -5,7 +5,7 @@ from typing import Any, BinaryIO, Final
 
 import click
 
-from mosaik.cli.cluster.connection import with_client
+from mosaik.cli.cluster.clients import with_client
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_count, format_size, print_result, progress_bar
 from mosaik.client import Client

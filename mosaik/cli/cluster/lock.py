@@ -24,7 +24,8 @@ from typing import Any
 import click
 
 from mosaik._system.process_tree import ProcessTree
-from mosaik.cli.cluster.connection import Exit, with_client
+from mosaik.cli.cluster.clients import with_client
+from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.coordination import Lock, LockLease

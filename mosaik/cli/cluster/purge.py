@@ -12,8 +12,8 @@ from mosaik.cli.output import confirm, format_table, print_result, print_warning
 from mosaik.client.operator import Operator
 from mosaik.replica.apply.sweep_reports import describe_sweep
 from mosaik.services.backup.reports import BackupPurgeReport, format_utc
-from mosaik.services.purge.progress import PurgeReport
-from mosaik.services.purge.unfinished import is_awaited
+from mosaik.services.purge.reports import PurgeReport
+from mosaik.services.purge.waiting import is_awaited
 
 _CONSEQUENCES: Final = (
     "A purge keeps the current state. On every member, it destroys for good:",

@@ -25,7 +25,7 @@ from mosaik.errors import DialError
 from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
 from mosaik.services.backup.reports import format_utc
 from mosaik.services.status import GroupReport
-from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
+from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0

@@ -13,7 +13,6 @@ from itertools import islice
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 from mosaik.encoding.digest import short
@@ -24,6 +23,7 @@ from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.replica.bonds.bond import Bonds
 from mosaik.replica.node import HostNode
+from mosaik.replica.telemetry.expiry_reports import ExpiryReport
 from mosaik.tickets.refresh import parse_token
 from mosaik.tickets.validator import TicketValidator, valid_until
 
@@ -40,23 +40,6 @@ _RETRY_INTERVAL: Final = 60.0
 _MAX_REMEMBERED: Final = 256
 #: The most other members whose tickets are validated. Each also reports its own.
 _MAX_TICKETS: Final = 16
-
-
-class ExpiryReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A ticket, credential or certificate that expires at a known time.
-
-    Attributes:
-        kind: ``"ticket"``, ``"credential"`` or ``"certificate"``.
-        name: The id in hex of a ticket's member, the name of a credential, or a certificate's setting.
-        expires_at: Its end, in seconds since 1970.
-        warns_at: The time, in seconds since 1970, from which the status reports the expiry as a
-            problem.
-    """
-
-    kind: str
-    name: str
-    expires_at: float
-    warns_at: float
 
 
 def expiry(kind: str, name: str, start: float, end: float) -> ExpiryReport:

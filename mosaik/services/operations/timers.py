@@ -1,42 +1,12 @@
 """An operator's access to a `Machine`'s timers (scheduled commands). It runs no code of the application."""
 
 from itertools import islice
-from typing import Final
 
-import msgspec
-
-from mosaik.errors import ConfigError
 from mosaik.replica.apply.sweep_reports import SweepReport
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.requests.request import OPERATORS
-
-_MAX_LISTED: Final = 1000
-
-
-class TimerReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A timer of a `Machine` that has not fired, or whose command has failed and will be tried again.
-
-    Attributes:
-        key: The key that was passed to `Machine.schedule`.
-        due_ms: The time from which it may fire, by the clock that timestamps the log's entries, in
-            milliseconds since 1970.
-        command: The name of its command.
-        failures: The number of attempts that have failed.
-        error: The class of the exception in the last of them, or an empty string.
-    """
-
-    key: str
-    due_ms: int
-    command: str
-    failures: int = 0
-    error: str = ""
-
-
-def check_limit(limit: object) -> int:
-    """Return a valid number of timers or tasks to list, or raise `ConfigError`."""
-    if type(limit) is not int or not 1 <= limit <= _MAX_LISTED:
-        raise ConfigError(f"limit must be an integer from 1 to {_MAX_LISTED}, not {limit!r:.100}")
-    return limit
+from mosaik.services.operations.arguments import check_limit
+from mosaik.services.operations.reports import TimerReport
 
 
 async def catch_up(running: RunningGroup) -> None:

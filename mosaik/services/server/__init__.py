@@ -5,5 +5,6 @@ which keeps one `connection` per client. `wire` defines that protocol, and `outc
 results and errors.
 
 An *operator* is a client for administration, such as the command line. An operator's link carries one of the
-`operations`, as `operator_protocol` describes.
+`operations`, as `operator_protocol` describes. Both ends import those two. `operator_service` answers the
+request, and `handlers` carries it out.
 """

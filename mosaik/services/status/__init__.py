@@ -3,7 +3,8 @@
 A report is built from memory, so it is available while the store is closed or hung. It contains no
 key, ticket or application data. For that reason it names the class of an error and never its text.
 
-* `reports` defines the reports, and `build` fills them in.
+* `reports` defines the reports, and `build` fills them in. Only the reports are imported here, because an
+  operator reads them without a replica.
 * `problems/` says what is wrong and what to do, with one file for each feature.
 * `limits` describes the limits that fill up over time.
 * `roster` lists the groups of a node and sums their counters.
@@ -13,12 +14,9 @@ from mosaik.replica.telemetry.activity import ActivityReport as ActivityReport
 from mosaik.replica.telemetry.activity import Counters as Counters
 from mosaik.replica.telemetry.activity import EventReport as EventReport
 from mosaik.replica.telemetry.activity import Histogram as Histogram
-from mosaik.replica.telemetry.expiries import ExpiryReport as ExpiryReport
+from mosaik.replica.telemetry.expiry_reports import ExpiryReport as ExpiryReport
 from mosaik.replica.telemetry.limits import LimitReport as LimitReport
 from mosaik.replica.telemetry.resource_reports import ResourceReport as ResourceReport
-from mosaik.services.status.build import build_report as build_report
-from mosaik.services.status.build import inspect_group as inspect_group
-from mosaik.services.status.build import snapshot_report as snapshot_report
 from mosaik.services.status.reports import AttributeSize as AttributeSize
 from mosaik.services.status.reports import GroupReport as GroupReport
 from mosaik.services.status.reports import LogReport as LogReport

@@ -8,7 +8,7 @@ import msgspec
 from mosaik.replica.apply.sweep_reports import SweepReport
 from mosaik.replica.apply.task_reports import TaskCounts
 from mosaik.replica.telemetry.activity import ActivityReport, EventReport
-from mosaik.replica.telemetry.expiries import ExpiryReport
+from mosaik.replica.telemetry.expiry_reports import ExpiryReport
 from mosaik.replica.telemetry.limits import LimitReport
 from mosaik.services.backup.reports import BackupReport
 from mosaik.state_machine.protocol.call_health import CallReport

@@ -13,8 +13,13 @@ from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.tasks.commands import CancelTasks, RetryTasks
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.replica.apply.task_reports import TaskFilter
-from mosaik.services.operations.tasks import check_cancel, check_filter, check_function, check_retry
-from mosaik.services.purge.progress import PurgeReport
+from mosaik.services.operations.arguments import (
+    check_cancel,
+    check_filter,
+    check_function,
+    check_retry,
+)
+from mosaik.services.purge.reports import PurgeReport
 
 
 class HarnessTask(NamedTuple):

@@ -20,7 +20,7 @@ from mosaik.cli.schema.check import compare_with_file
 from mosaik.cli.schema.file import MAX_FILE_BYTES, describe_machine
 from mosaik.encoding.codec import PlainCodec
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.services.server import operations, operator_protocol
+from mosaik.services.server import operations, operator_service
 from tests.cli.project import FIRST, Project, project
 from tests.groups.upgrades.support import V1
 
@@ -306,7 +306,7 @@ async def test_check_says_that_a_member_is_too_old_for_it(
 ) -> None:
     fields = [("group", bytes), ("operation", operations.GetStatus | operations.Upgrade)]
     earlier = PlainCodec[Any](msgspec.defstruct("Request", fields, array_like=True), limit=1024)
-    monkeypatch.setattr(operator_protocol, "request_codec", earlier)
+    monkeypatch.setattr(operator_service, "request_codec", earlier)
     async with project.node():
         status, text = await project.check("")
     assert status == 2

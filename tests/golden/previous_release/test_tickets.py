@@ -11,7 +11,7 @@ import pytest
 from bench.commits import wrapper_of
 from bench.report import ROOT
 from mosaik import Client, GroupKey, Operator, __version__
-from mosaik.client import connection
+from mosaik.client import handshake
 from mosaik.errors import WrongKey
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
@@ -130,7 +130,7 @@ async def test_previous_member_proves_the_key_before_it_gets_a_ticket_and_logs_n
         had_tickets.append(bool(SignedPeerEntry.peek(fields[3]).tickets))
         return Hello(*fields)
 
-    monkeypatch.setattr(connection, "Hello", record)
+    monkeypatch.setattr(handshake, "Hello", record)
     own: dict[str, Any] = {"identity": identity, "tickets": [TICKETS.build(identity.peer)]}
     own |= {"bootstrap": cluster.addresses, "timeout": TIMEOUT}
     try:

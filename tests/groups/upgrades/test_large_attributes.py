@@ -16,7 +16,7 @@ from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import planning
 from mosaik.machines.machine.views.elements import Elements
-from mosaik.services.status import build_report
+from mosaik.services.status.build import build_report
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades import member_calls as group
 from tests.groups.upgrades.harness_calls import Harness, read, run

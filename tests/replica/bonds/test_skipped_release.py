@@ -14,6 +14,7 @@ from mosaik.machines import Counter
 from mosaik.primitives.old_release import SKIPPED_CLIENT, SKIPPED_PEER
 from mosaik.replica.bonds import mesh
 from mosaik.replica.bonds.bootstrap_guard import CLAIM_TIMEOUT
+from mosaik.services.server.handlers import report_status
 from mosaik.services.server.operations import GetStatus
 from tests.client.raw_links import HEADER, raw_link
 from tests.replica.bonds.discovering import add_node, count_to_seven, has_log
@@ -118,4 +119,4 @@ async def test_client_is_told_the_whole_remedy_at_its_first_request(members: Mem
 async def test_operator_is_refused_the_status(members: Members) -> None:
     member = await members.start(SERVING)
     with pytest.raises(GroupMismatch, match="Upgrade the client"):
-        await GetStatus().run(replica_of(member.group))
+        await report_status(replica_of(member.group), GetStatus())

@@ -18,8 +18,8 @@ from mosaik.machines.machine.sweeps import trimming
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.replica.apply.sweep_reports import SweepReport
 from mosaik.services.operations.timers import list_sweeps
-from mosaik.services.purge.unfinished import wait_for_sweeps
-from mosaik.services.server import operations
+from mosaik.services.purge.waiting import wait_for_sweeps
+from mosaik.services.server import handlers
 from mosaik.testing import MachineHarness
 from tests.planting import edits, returns, skips
 from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
@@ -181,7 +181,7 @@ async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
 async def test_wait_for_sweeps_is_bounded(
     progress: list[int], looks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.services.purge.unfinished._POLL", 1.0)
+    monkeypatch.setattr("mosaik.services.purge.waiting._POLL", 1.0)
     left = [*progress]
 
     async def ask() -> list[SweepReport]:
@@ -223,10 +223,10 @@ async def test_operator_repeats_a_request_that_meets_the_rebuild_of_the_page_fil
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(port, "view", None)
             patch.setattr(port, "is_reopen_planned", True)
-            operations._require_quorum(running)
+            handlers._require_quorum(running)
 
     async with member.operator(timeout=60) as operator:
-        monkeypatch.setattr(operations, "_require_quorum", while_closed)
+        monkeypatch.setattr(handlers, "_require_quorum", while_closed)
         assert await operator.tasks.list() == []
 
 

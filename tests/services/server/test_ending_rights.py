@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from mosaik.client.connection import authenticate
+from mosaik.client.handshake import authenticate
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
 from mosaik.services.server import operator_protocol, wire

@@ -15,7 +15,7 @@ from mosaik.machines import KeyValue
 from mosaik.machines.key_value import permissions, requests
 from mosaik.primitives.ids import PeerId
 from mosaik.replica.apply.task_reports import TaskFilter
-from mosaik.services.server import operations, operator_log
+from mosaik.services.server import handlers, operations, operator_log
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.state_machine.protocol.events import Item
 from tests.client.settings import serving_with
@@ -107,7 +107,7 @@ async def test_request_that_waits_for_a_quorum_is_logged_as_refused_once(
     def refuse(_: object) -> None:
         raise Offline("the group has no quorum")
 
-    monkeypatch.setattr(operations, "_require_quorum", refuse)
+    monkeypatch.setattr(handlers, "_require_quorum", refuse)
     member = await members.start(SERVING)
     async with member.operator(key=OPS) as operator:
         for _ in range(3):

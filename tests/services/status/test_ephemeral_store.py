@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli.cluster.status import _find_obstacle
+from mosaik.services.server.handlers import report_status
 from mosaik.services.server.operations import GetStatus
 from tests.services.status.reports import report_with
 from tests.support.members import Members
@@ -47,5 +48,5 @@ async def test_operator_gets_the_problem_only_if_it_knows_the_code(
     (member,) = await members.form(1)
     await report_with(member.group, lambda each: len(each.problems) > 0)
     request = GetStatus(knows_notices=True, knows_ephemeral_store=is_known)
-    report = await request.run(replica_of(member.group))
+    report = await report_status(replica_of(member.group), request)
     assert ("ephemeral_store" in [each.code for each in report.problems]) == is_known

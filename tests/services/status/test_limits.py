@@ -22,7 +22,7 @@ from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.peer import SecretKey
 from mosaik.replica.telemetry import limits
 from mosaik.services.server import acceptor
-from mosaik.services.status.problems.catalog import BACKGROUND_PROBLEMS
+from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
 from tests.client.settings import serving_with
 from tests.etcd.support import connect, etcd_address, with_front
 from tests.groups.upgrades.support import on_sqlite

@@ -6,10 +6,12 @@ import pytest
 
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.replica.bonds.statuses import PeerStatuses
+from mosaik.services.server.handlers import report_status
 from mosaik.services.server.operations import GetStatus
 from mosaik.services.status import build
 from mosaik.services.status.problems import diagnosis
-from mosaik.services.status.problems.catalog import CATALOG, NOTICES
+from mosaik.services.status.problems.background import NOTICES
+from mosaik.services.status.problems.catalog import CATALOG
 from mosaik.services.status.reports import Problem
 from tests.planting import edits
 from tests.services.status.reports import codes
@@ -32,7 +34,7 @@ async def test_notice_goes_only_to_an_operator_that_knows_it(members: Members, c
     leader, _ = await members.form(2, STABLE)
     for known in (), (code,):
         request = GetStatus(knows_notices=True, knows_ephemeral_store=True, known_notices=known)
-        report = await request.run(replica_of(leader.group))
+        report = await report_status(replica_of(leader.group), request)
         assert NOTICES.intersection(codes(report)) == {*known}
         assert _find_obstacle(report, 2, 0) is None
 

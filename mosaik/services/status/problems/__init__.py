@@ -2,7 +2,8 @@
 
 Each feature has one file with its texts and its checks. The problems of the backup are in
 `mosaik.services.backup.problems`. `catalog` lists them all, and `diagnosis` runs the checks. It also has
-those that hide others or need several features, such as that of the quorum.
+those that hide others or need several features, such as that of the quorum. `background` lists those that
+are no reason to put off a restart.
 
 No message quotes an error, because its text may contain application data.
 """

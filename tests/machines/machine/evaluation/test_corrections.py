@@ -17,6 +17,7 @@ from mosaik.errors import AdminDisabled, CodecError, ConfigError, DuplicateKey, 
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine.evaluation import corrections
 from mosaik.primitives.pack import Pack
+from mosaik.replica.apply.row_messages import Edit
 from mosaik.services.server.admission import authorize
 from mosaik.services.server.operations import PreviewCorrection
 from mosaik.services.server.wire import Kind
@@ -146,7 +147,7 @@ async def test_refusal_withholds_the_text_of_a_validator_if_the_row_can_hold_a_s
     members: Members,
 ) -> None:
     member = await members.start(SERVING, machine=Bank)
-    edit = corrections.Edit("logins", "a", {"": '{"password": "hunter2"}'})
+    edit = Edit("logins", "a", {"": '{"password": "hunter2"}'})
     with pytest.raises(Rejected, match="may quote a secret") as raised:
         rows_of(member).preview(msgspec.json.encode([edit]).decode())
     assert "hunter2" not in str(raised.value)
@@ -189,7 +190,7 @@ async def test_correction_neither_changes_nor_shows_what_the_operator_did_not_na
     await member.group.execute(Teams.found())
 
     async def change(path: str, value: str) -> None:
-        text = msgspec.json.encode([corrections.Edit("teams", "a", {path: value})]).decode()
+        text = msgspec.json.encode([Edit("teams", "a", {path: value})]).decode()
         await member.group.execute(rows_of(member).correction("why", None, text))
 
     refusals = {
@@ -220,7 +221,7 @@ async def test_correction_keeps_the_rules_of_the_machine(members: Members) -> No
     member = await members.start(SERVING, machine=machine)
 
     async def change(fields: dict[str, str] | None, expected: int | None = None) -> None:
-        text = msgspec.json.encode([corrections.Edit("users", "1", fields)]).decode()
+        text = msgspec.json.encode([Edit("users", "1", fields)]).decode()
         await member.group.execute(rows_of(member).correction("why", expected, text))
 
     for fields, reason in ({"age": "x"}, "int"), ({"age": "-1"}, "negative"), (None, "users stay"):

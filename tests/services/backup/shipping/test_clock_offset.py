@@ -10,6 +10,7 @@ from mosaik import Operator
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import NotRetained
 from mosaik.services.backup.bucket.bucket import Bucket
+from mosaik.services.server.handlers import report_status
 from mosaik.services.server.operations import GetStatus
 from mosaik.services.status.build import describe_to_peer
 from tests.services.backup.shipping.remote import Remote, add, link_of, ship_first_base
@@ -33,7 +34,7 @@ async def test_offset_is_reported_and_recorded(
     with monkeypatch.context() as patch:
         patch.setattr(time, "time_ns", lambda: clock() - seconds * 10**9)
         await remote.shipped(last := await add(group))
-        report = await GetStatus(knows_notices=True).run(replica_of(group))
+        report = await report_status(replica_of(group), GetStatus(knows_notices=True))
         assert [(it.code, words in it.message) for it in report.problems] == [
             ("log_time_offset", True)
         ]

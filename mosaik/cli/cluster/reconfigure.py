@@ -1,0 +1,42 @@
+"""``mosaik reconfigure``: new timeouts or limits for a running group."""
+
+import click
+
+from mosaik._util.validation import did_you_mean
+from mosaik.cli.cluster.connection import with_operator
+from mosaik.cli.options import json_option
+from mosaik.cli.output import format_table, print_result
+from mosaik.client.operator import Operator
+from mosaik.replica.identity.config import SETTINGS
+
+
+def _parse_changes(
+    _context: click.Context, _argument: click.Parameter, pairs: tuple[str, ...]
+) -> dict[str, float]:
+    changes: dict[str, float] = {}
+    for pair in pairs:
+        name, _, value = pair.partition("=")
+        if name not in SETTINGS:
+            raise click.BadParameter(f"unknown setting {name!r}; {did_you_mean(name, SETTINGS)}")
+        try:
+            changes[name] = int(value) if value.isdecimal() else float(value)
+        except ValueError:
+            raise click.BadParameter(f"write {name}=NUMBER, with durations in seconds") from None
+    return changes
+
+
+@click.command(epilog=f"Names: {', '.join(SETTINGS)}.")
+@with_operator
+@click.argument(
+    "changes", metavar="NAME=VALUE...", nargs=-1, required=True, callback=_parse_changes
+)
+@json_option
+async def reconfigure(operator: Operator, changes: dict[str, float], as_json: bool) -> None:
+    """Change timeouts or limits on every member, and print the values in force.
+
+    Durations are in seconds. The change is stored in the log and survives restarts. Leave the nodes'
+    configuration files as they are, because the timeouts there are part of the group id.
+    """
+    settings = await operator.reconfigure(**changes)
+    table = format_table((name, f"{value:.10g}") for name, value in settings.items())
+    print_result(settings, table, as_json=as_json)
