@@ -9,6 +9,10 @@ state has reached the first of these indices that becomes known:
 * the *commit hint*: the commit index that the member remembered before its restart;
 * the index that makes the member caught up with a leader (`View.catch_up_index`).
 
+Code that cannot read the state, for example because it has renamed an attribute, would answer falsely too. A
+member with such code stops when it catches up. At the hint it only keeps waiting, because later entries may
+make the state fit.
+
 The hint is kept in the store's watermark, and is written whenever that is. Only a loaded member sets it.
 Otherwise a new member that restarts while it catches up would answer from the start of the log. A release
 that does not know the hint erases it with its first write, so no old hint outlasts a rollback of mosaik.
@@ -20,10 +24,12 @@ core is told only that the entry counts as applied, and stops the member if a le
 """
 
 import asyncio
+from contextlib import suppress
 from math import inf
 from typing import Final
 
 from mosaik.consensus import View
+from mosaik.errors import GroupMismatch
 from mosaik.primitives.hard_state import CommitHint
 from mosaik.replica.apply.host import MachineHost
 from mosaik.replica.log.open import OpenedLog
@@ -40,13 +46,14 @@ class Loading:
     """Decides from which applied index on queries may run, and keeps the commit hint up to date.
 
     Attributes:
-        hinted_index: The index up to which the hint lets the log be applied, or 0.
+        hinted_index: The index up to which the hint lets the log be applied. It is 0 once that is done.
         timer: Set while the hint is about to be updated.
     """
 
     def __init__(self, port: CorePort, host: MachineHost, requests: Requests) -> None:
         self._port: Final = port
         self._applier: Final = host.applier
+        self._activation: Final = host.activation
         self._requests: Final = requests
         self._loop: Final = asyncio.get_running_loop()
         self._opened: OpenedLog | None = None
@@ -62,7 +69,18 @@ class Loading:
         self.hinted_index = self._remembered = opened.hint.index
         if self.hinted_index:
             self._port.publisher.on_committed(self.hinted_index)
-            self._load_until(min(self._loaded_from, self.hinted_index))
+
+    def replay(self, limit: int) -> None:
+        """Apply the log up to ``limit``, and let queries run if that has reached the hint."""
+        applier, index = self._applier, self.hinted_index
+        if applier.applied < index:
+            applier.advance(limit)
+        if applier.applied >= index and not applier.is_suspended:
+            self.hinted_index = 0
+            with suppress(GroupMismatch):
+                if applier.mismatch is None:  # Otherwise no query runs in any case.
+                    applier.code.require_state(applier.machine_spec)
+                self._load_until(min(self._loaded_from, index))
 
     def detach(self) -> None:
         """Update the hint a last time. Call this while the port still has the core."""
@@ -73,6 +91,8 @@ class Loading:
         """React to a step of the core that was not routine."""
         if view.catch_up_index and not self._has_caught_up:
             self._has_caught_up = True
+            # The applier checks the code when it passes that index, but the hint may have taken it there.
+            self._activation.require_compatible(view)
             self._load_until(min(self._loaded_from, view.catch_up_index))
         elif view.quarantined and not self._has_caught_up:
             self.forget()  # The hint was rolled back with the store.

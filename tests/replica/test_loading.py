@@ -6,6 +6,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from math import inf
 from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
@@ -33,6 +34,8 @@ from mosaik.replica.log.open import usable_hint
 from mosaik.replica.requests.reads import ReadQueue
 from mosaik.storage.framework.format import watermark
 from mosaik.storage.framework.format.watermark import Watermark
+from tests.groups.upgrades.member_calls import run
+from tests.groups.upgrades.releases import method, release
 from tests.groups.upgrades.support import V1, V2, Add, Cents, Total
 from tests.replica.log.rollbacks import Server, cause_of_end, weak_value
 from tests.replica.snapshots.sole_voter import ONE, VALUE, force_new_cluster
@@ -413,7 +416,9 @@ async def test_hint_from_before_an_operation_on_the_log_is_not_used(
     put_hint(member, hint)  # Even if the operation has not erased it.
     await rejoin(member)
     await until(lambda: view_of(member.group))
-    assert driver_of(member.group).loading.hinted_index == 0
+    opened = replica_of(member.group).opened
+    assert opened is not None
+    assert opened.hint == LogId()
     if operation is _reset:
         await assert_waits(member)
     else:  # It is the new cluster's only voter.
@@ -491,3 +496,22 @@ async def test_replay_by_code_that_is_too_old_answers_nothing(members: Members) 
     with pytest.raises(GroupTerminated) as raised:
         await member.group.query(Total(), Consistency.WEAK)
     assert isinstance(raised.value.__cause__, GroupMismatch)
+
+
+@pytest.mark.parametrize("has_quorum", [False, True])
+async def test_code_that_does_not_fit_the_replayed_state_neither_answers_nor_comes_online(
+    members: Members, has_quorum: bool
+) -> None:
+    old = release()
+    await members.form(3, machine=old)
+    for each in members:
+        await each.restart(machine=release(method("refund")))
+    leader, member, other = await members.leader_first()
+    await leader.group.upgrade()
+    await run(member, "self.schedule(Shop.refund(), after=600, key='late')")
+    for each in [member] if has_quorum else [member, leader, other]:
+        await each.stop()
+    await rejoin(member, Settings(machine=old))
+    with pytest.raises(GroupTerminated if has_quorum else QueryOffline):
+        await member.group.query(old.read("self.limit"), Consistency.WEAK)
+    assert replica_of(member.group).state.first_online_at == inf
