@@ -21,6 +21,7 @@ import mosaik
 from mosaik.collections.replica import queue, table, vector
 from mosaik.encoding.codec import Codec
 from mosaik.machines import Counter, KeyValue, Map
+from mosaik.machines.machine.evaluation import corrections
 from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffects
 from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.primitives import pack
@@ -74,6 +75,7 @@ def codecs() -> dict[str, Codec[Any]]:
     found["effects"] = Codec(CommandEffects)
     found["effects of a pack"] = Codec(PackEffects)
     found["outcome of a pack"] = Codec(pack._Outcome)
+    found["content of a correction"] = Codec(corrections._Content)
     found["testimony"] = Codec(Testimony)
     found["task"] = Codec(TaskState)
     found["class in a value"] = Codec(classes.Header)
