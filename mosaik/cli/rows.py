@@ -23,7 +23,7 @@ def change_fields(change: "RowChange | CorrectedRow") -> dict[str, Any]:
 
 
 def format_change(change: "RowChange | CorrectedRow") -> list[str]:
-    """Format a change as the lines of a diff. Of a record or a dict, only the changed fields are shown."""
+    """Format a change as the lines of a diff. Only the parts that have changed are shown."""
     row = change.attribute + ("" if change.key is None else f"[{value_text(change.key)}]")
     before, after = (
         it if type(it) is NoValue else to_json(it) for it in (change.before, change.after)
@@ -41,6 +41,9 @@ def _diff(path: str, before: Any, after: Any) -> Iterator[str]:
         for name in before | after:
             step = f".{name}" if name.isidentifier() else f"[{value_text(name)}]"
             yield from _diff(path + step, *(it.get(name, NoValue.ABSENT) for it in (before, after)))
+    elif before.__class__ is after.__class__ is list and len(before) == len(after):
+        for position, pair in enumerate(zip(before, after, strict=True)):
+            yield from _diff(f"{path}[{position}]", *pair)
     elif value_text(before) != value_text(after):  # Python takes 1, 1.0 and True as equal.
         for sign, value in ("-", before), ("+", after):
             if value is not NoValue.ABSENT:

@@ -10,8 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import Machine, command
+from mosaik import Machine, Operator, command
+from mosaik.admin.state.where import rows_where
 from mosaik.cli import main
+from mosaik.cli.rows import format_change
+from mosaik.client.corrections import CorrectedRow
 from mosaik.machines import Counter
 from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
@@ -80,3 +83,35 @@ async def test_correcting_commands_explain_each_mistake_and_write_only_when_conf
     await member.stop()
     member = await members.start(OVER_TLS, machine=Counter)
     assert "only a Machine has rows" in await run(edit, 1)
+
+
+def test_difference_of_a_list_shows_only_the_changed_item() -> None:
+    before, after = ({"lines": [{"count": 1}, {"count": count}]} for count in (2, 3))
+    assert format_change(CorrectedRow("orders", 7, before, after)) == [
+        "- orders[7].lines[1].count = 2",
+        "+ orders[7].lines[1].count = 3",
+    ]
+    assert [*rows_where([(6, before), (7, after)], [("lines.1.count", "3")])] == [(7, after)]
+
+
+@pytest.mark.real_time
+async def test_interrupted_correction_says_that_its_outcome_is_unknown(
+    members: Members,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    async def interrupt(*_: object) -> None:
+        raise asyncio.CancelledError
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(Operator, "apply_correction", interrupt)
+    KEY.write_file("group.key")
+    member = await members.start(OVER_TLS, machine=Stock)
+    await member.group.execute(Stock.add("tea"))
+    options = f"--network app --bootstrap {member.addresses[0]} --key-file group.key"
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.to_thread(
+            main, f"state delete items tea --reason why --yes {options}".split()
+        )
+    assert "Read `mosaik state history`" in " ".join(capsys.readouterr().err.split())

@@ -1,13 +1,15 @@
 """`Operator.apply_correction`, when the leader dies between the append and the answer."""
 
 import asyncio
+from collections.abc import Awaitable
 from typing import Any
 
 import pytest
 
 from mosaik import Machine, command, query
 from mosaik.client.corrections import RowEdit
-from mosaik.errors import OutcomeUnknown, Rejected
+from mosaik.errors import GroupTerminated, OutcomeUnknown, Rejected
+from mosaik.replica.requests.owner import Requests
 from mosaik.services.server import handlers
 from tests.support.fakes import KEY
 from tests.support.members import Member, Members
@@ -88,3 +90,24 @@ async def test_correction_of_a_row_that_changed_since_its_preview_stays_rejected
             with pytest.raises(Rejected, match="changed since"):
                 await operator.apply_correction(preview)
             assert await leader.group.query(Prices.get()) == price
+
+
+async def test_correction_whose_leader_is_closed_before_the_commit_learns_its_outcome(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, second, _ = await form(members)
+    execute, is_lost = Requests.execute_in_session, [True]
+
+    async def end_after(call: Awaitable[int]) -> int:
+        await call
+        raise GroupTerminated("its network was closed")
+
+    def execute_and_end(*arguments: Any, **options: Any) -> Awaitable[int]:
+        call = execute(*arguments, **options)
+        return end_after(call) if is_lost and is_lost.pop() else call
+
+    async with leader.operator() as operator:
+        preview = await operator.preview_correction(EDITS, reason="why")
+        monkeypatch.setattr(Requests, "execute_in_session", execute_and_end)
+        assert await operator.apply_correction(preview)
+    assert await second.group.query(Prices.get()) == 2

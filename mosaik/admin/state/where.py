@@ -64,6 +64,8 @@ def _fields_of(value: Any) -> dict[str, Any]:
     if value.__class__ is Record:
         fields: dict[str, Any] = value.fields
         return fields
+    if value.__class__ is list:
+        return {str(position): it for position, it in enumerate(value)}
     return (
         {key_text(key): it for key, it in value.items()}
         if issubclass(value.__class__, dict)

@@ -3,11 +3,12 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum
 from typing import Annotated, Any
 
 import msgspec
 import pytest
-from pydantic import BaseModel, Field, SecretStr, field_validator
+from pydantic import BaseModel, Field, PrivateAttr, SecretStr, field_validator
 
 from mosaik import IndexOf, Machine, PermissionDenied, Rejected, Table, TaskRun, command, task
 from mosaik.client.operator import fetch_rows
@@ -242,3 +243,55 @@ async def test_member_without_allow_admin_refuses_a_correction(members: Members)
     async with member.operator() as operator:
         with pytest.raises(AdminDisabled):
             await fetch_rows(operator, PreviewCorrection(EDITS))
+
+
+class Color(Enum):
+    RED = "r"
+
+
+class Image(BaseModel):
+    layers: list[bytes] = []
+    colors: dict[Color, tuple[Color, ...]] = {}
+    _views: int = PrivateAttr(0)
+
+
+class Gallery(Machine, name="gallery"):
+    images: dict[tuple[bytes, Color], Image] = {}
+    counts: dict[int | str, Annotated[int, Field(ge=0)]] = {"8": 1}
+    settings: dict[str, Any] = {}
+    password: SecretStr | None = None  # It declares the class.
+
+    @command
+    def log_in(self) -> None:
+        self.settings["token"] = SecretStr("old")
+
+
+async def edit_row(member: Member, attribute: str, key: str, fields: dict[str, str]) -> None:
+    text = msgspec.json.encode([corrections.Edit(attribute, key, fields)]).decode()
+    await member.group.execute(rows_of(member).correction("why", None, text))
+
+
+async def test_correction_reads_nested_values_as_they_are_shown(members: Members) -> None:
+    machine = Gallery()
+    member = await members.start(SERVING, machine=machine)
+    key = '["0x010203", "RED"]'
+    await edit_row(member, "images", key, {"": '{"layers": ["0x040506"]}'})
+    await edit_row(member, "images", key, {"colors": '{"RED": ["RED"]}'})
+    await edit_row(member, "counts", "8", {"": "2"})
+    expected = Image(layers=[b"\4\5\6"], colors={Color.RED: (Color.RED,)})
+    assert dict(machine.images) == {(b"\1\2\3", Color.RED): expected}
+    assert dict(machine.counts) == {"8": 2}
+
+
+async def test_correction_obeys_a_pydantic_constraint_on_the_row(members: Members) -> None:
+    member = await members.start(SERVING, machine=Gallery)
+    with pytest.raises(Rejected, match=">= 0"):
+        await edit_row(member, "counts", "8", {"": "-1"})
+
+
+async def test_corrected_secret_stays_a_secret_where_any_is_declared(members: Members) -> None:
+    machine = Gallery()
+    member = await members.start(SERVING, machine=machine)
+    await member.group.execute(Gallery.log_in())
+    await edit_row(member, "settings", "token", {"": "new"})
+    assert machine.settings["token"] == SecretStr("new")
