@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 from mosaik.errors import (
     ERROR_RESULTS,
@@ -81,13 +81,16 @@ class QueryResultAt(Generic[R]):
 class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
     """The awaitable result of an operation that has already started.
 
-    Awaiting it only waits. Dropping or cancelling it does not stop the operation.
+    Awaiting it only waits. Dropping or cancelling it does not stop the operation. If the result of
+    ``execute`` or ``execute_many`` is dropped without being awaited or cancelled, a warning is logged.
 
     It is both a future and a coroutine, so ``asyncio.create_task`` and ``TaskGroup.create_task``
     accept it. ``asyncio.wait`` rejects it, as it rejects every coroutine; wrap it in a task first.
     """
 
-    __slots__ = ("_steps",)
+    __slots__ = ("_is_dismissed", "_steps")
+    #: Exists once a caller has stopped waiting without cancelling; see `mosaik.replica.calls.unawaited`.
+    _is_dismissed: bool
     _steps: Generator[Any, None, T]
 
     def set_exception(self, exception: type[BaseException] | BaseException, /) -> None:
@@ -102,6 +105,11 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
             substitute.__cause__ = exception
             exception = substitute
         super().set_exception(exception)
+
+    def remove_done_callback(self, fn: Callable[[Self], object], /) -> int:
+        """Remove a callback, as ``asyncio.shield`` does when its caller is cancelled."""
+        self._is_dismissed = True
+        return super().remove_done_callback(fn)
 
     def send(self, value: Any, /) -> Any:
         """Advance one step when a task runs this object as its coroutine."""
@@ -119,12 +127,14 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
         /,
     ) -> Any:
         """Raise an exception in the task that runs this object. The operation continues."""
+        self._is_dismissed = True
         if isinstance(typ, BaseException):
             raise typ
         raise val if isinstance(val, BaseException) else typ()
 
     def close(self) -> None:
-        """Do nothing. The coroutine protocol requires this method."""
+        """Declare that this object will not be awaited, as for a coroutine. The operation continues."""
+        self._is_dismissed = True
 
 
 def result_unreadable(index: int, reason: object, *, is_rejected: bool = False) -> MosaikError:
