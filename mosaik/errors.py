@@ -581,11 +581,24 @@ class ClusterLost(GroupError):
     log. Or this node's store was rolled back to an earlier state. Or the caller waits for a position in a log
     that was replaced when the group started over with a new log. If no member has an entry that this node has
     applied, the group ends with this error.
+
+    Attributes:
+        is_in_doubt: The call may have taken effect. It is False for a query, a wait, and a command that was
+            never sent.
     """
+
+    is_in_doubt: bool = True
 
 
 class GroupTerminated(GroupError):
-    """The group has stopped on this node. If an error stopped it, `__cause__` holds that error."""
+    """The group has stopped on this node. If an error stopped it, `__cause__` holds that error.
+
+    Attributes:
+        is_in_doubt: The call may have taken effect. It is False for a query, a wait, and a command that was
+            never sent.
+    """
+
+    is_in_doubt: bool = True
 
 
 class Rejected(MosaikError):

@@ -61,6 +61,7 @@ from mosaik._util.loops import new_event_loop, replace_default_executor
 from mosaik.blocking.limits import Limit
 from mosaik.blocking.switch_interval import StarvationWatch
 from mosaik.errors import ConfigError, GroupTerminated
+from mosaik.replica.calls.doubt import without_effect
 from mosaik.replica.calls.trust import is_blocking_call
 
 _logger = get_logger("mosaik.blocking")
@@ -136,8 +137,9 @@ class LoopThread:
             self._abandon(call, undo)
             if not self._ended.is_set:
                 raise limit.failure(_BLOCKED, has_started)
-            error = limit.failure(_ENDED, True) if has_started else GroupTerminated(_ENDED)
-            raise error from self._crash
+            if has_started:
+                raise limit.failure(_ENDED, True) from self._crash
+            raise without_effect(GroupTerminated(_ENDED)) from self._crash
         assert call.task is not None
         return call.task.result()
 

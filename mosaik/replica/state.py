@@ -20,6 +20,7 @@ from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
 from mosaik.replica.bonds.bond import Bond, BondTable
 from mosaik.replica.bonds.interface import BondTermination
+from mosaik.replica.calls.doubt import without_effect
 from mosaik.replica.calls.results import Pending, Watch
 from mosaik.replica.telemetry.activity import Activity, IndexTimer
 from mosaik.replica.telemetry.expiries import Expiries
@@ -348,7 +349,8 @@ class StatePublisher:
         elif kind is EventKind.CLUSTER_LOST:  # The next cluster reuses the indices.
             for wait in list(self._state.position_waits):
                 if not wait.done():
-                    wait.set_exception(ClusterLost("the position belongs to a lost cluster"))
+                    error = ClusterLost("the position belongs to a lost cluster")
+                    wait.set_exception(without_effect(error))
                     wait.exception()  # Retrieved, so that asyncio does not log it.
         elif kind is EventKind.QUORUM_RESTORED:
             self._state.quorum_lost.set(False)

@@ -67,13 +67,14 @@ _ANSWERS: Final[dict[type, HttpError]] = {
     errors.Offline: _UNAVAILABLE,
     errors.QueryOffline: _UNAVAILABLE,
     errors.VersionNotInForce: _UNAVAILABLE,
-    errors.DialError: _UNAVAILABLE,
+    errors.NetworkError: _UNAVAILABLE,
+    errors.StreamClosed: _UNAVAILABLE,
     errors.OutcomeUnknown: _UNKNOWN,
     errors.GroupTerminated: _UNKNOWN,
     errors.ClusterLost: _UNKNOWN,
     errors.LeaseLost: _UNKNOWN,
-    errors.NetworkError: _UNKNOWN,
-    errors.StreamClosed: _UNKNOWN,
+    errors.LinkClosed: _UNKNOWN,
+    errors.ProtocolViolation: _UNKNOWN,
 }
 
 
@@ -91,12 +92,16 @@ def http_error(error: Exception) -> HttpError:
     | 429 | `TooManyKeys` | |
     | 500 | `CommandFailed` | Every exception that is not listed |
     | 503 | Any other `Offline`, `QueryOffline` | `OutcomeUnknown`, `GroupTerminated`, `ClusterLost` |
-    | 503 | `VersionNotInForce`, `DialError` | `LeaseLost`, `StreamClosed`, any other `NetworkError` |
+    | 503 | `VersionNotInForce`, `StreamClosed` | `LeaseLost` |
+    | 503 | Any other `NetworkError` | `LinkClosed`, `ProtocolViolation` |
 
     Your subclass of `Rejected` can choose its status with an attribute, such as `http_status = 404`.
     A `CodecError` whose cause is a `RemoteTraceback` is a bug of a query or its result, and gives 500.
     A `VersionNotInForce` with `is_retired` gives 422, because no retry can help.
+    A retry is safe after a `GroupTerminated` or `ClusterLost` whose `is_in_doubt` is False, as for a query.
     """
+    if isinstance(error, errors.GroupTerminated | errors.ClusterLost) and not error.is_in_doubt:
+        return _UNAVAILABLE
     if isinstance(error, errors.CodecError) and isinstance(error.__cause__, errors.RemoteTraceback):
         return _INTERNAL
     if isinstance(error, errors.VersionNotInForce) and error.is_retired:

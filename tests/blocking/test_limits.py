@@ -178,6 +178,7 @@ def test_calls_fail_after_the_thread_has_ended(own_thread: loop.LoopThread) -> N
 
     with pytest.raises(OutcomeUnknown, match="has ended"):
         own_thread.run(stop_loop, limit=Limit(None, write_failure))
-    with pytest.raises(GroupTerminated, match="has ended"):
+    with pytest.raises(GroupTerminated, match="has ended") as ended:
         own_thread.run(stop_loop)
+    assert not ended.value.is_in_doubt
     assert not own_thread.finish(stop_loop)

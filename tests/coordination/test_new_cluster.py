@@ -205,8 +205,9 @@ async def test_collection_version_of_earlier_cluster_is_never_reached(members: M
             await cell.set(1)
             versions.append(await cell.when().reaches(cell.version))
             if len(versions) == 2:
-                with pytest.raises(ClusterLost, match="earlier cluster"):
+                with pytest.raises(ClusterLost, match="earlier cluster") as lost:
                     await cell.when().reaches(versions[0])
+                assert not lost.value.is_in_doubt
         await member.stop()
     assert versions[0] < versions[1]
 
@@ -230,8 +231,9 @@ async def test_handles_of_member_that_outlives_its_volatile_cluster_fail(members
         each.join()
     async with asyncio.timeout(20):
         for wait in (reached, appended):
-            with pytest.raises(ClusterLost):
+            with pytest.raises(ClusterLost) as lost:
                 await wait
+            assert not lost.value.is_in_doubt
         await lease.lost()
         async with Lock(survivor, "job") as successor:
             assert successor.token > lease.token

@@ -34,9 +34,10 @@ EXPECTED = {
         InvalidBatch CorruptEntry StorageFull StorageLocked StorageMismatch UnexpectedStore
         StoragePoisoned StorageLost SnapshotUnavailable InvalidSnapshot StorageClosed ImportStopped
         PurgeIncomplete""",
-    (503, True): "Offline QueryOffline VersionNotInForce AdditionNotInForce DialError",
-    (503, False): """OutcomeUnknown GroupTerminated ClusterLost LeaseLost StreamClosed NetworkError
-        LinkClosed ProtocolViolation""",
+    (503, True): "Offline QueryOffline VersionNotInForce AdditionNotInForce DialError NetworkError "
+    "StreamClosed",
+    (503, False): "OutcomeUnknown GroupTerminated ClusterLost LeaseLost LinkClosed "
+    "ProtocolViolation",
 }
 ANSWERS = {
     cls.__name__: http_error(cls.__new__(cls, "secret"))

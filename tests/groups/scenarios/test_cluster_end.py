@@ -105,8 +105,9 @@ async def test_survivor_refuses_writes_after_volatile_majority_restarts(members:
     for member in members[1:]:
         member.join(storage=FakeStore(durable=False))
     await until(lambda: (view := view_of(survivor)) is not None and view.lost, 10)
-    with pytest.raises(ClusterLost):
+    with pytest.raises(ClusterLost) as lost:
         survivor.execute(Counter.Increment(1))
+    assert not lost.value.is_in_doubt
     assert await survivor.query(Counter.Value(), Consistency.WEAK) == 1
 
 
