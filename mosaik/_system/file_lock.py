@@ -71,8 +71,8 @@ class FileLock(_Lock):
         try:
             with _registry_lock:
                 self._acquire()
-        except BlockingIOError as error:
-            raise LockHeld(str(self.path), _holder_of(self.path)) from error
+        except BlockingIOError:
+            raise LockHeld(str(self.path), _holder_of(self.path)) from None
         with suppress(OSError):  # a node must be able to start on a full disk
             os.ftruncate(self._descriptor, 0)
             write_at(self._descriptor, str(os.getpid()).encode(), 0)

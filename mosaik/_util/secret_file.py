@@ -55,7 +55,7 @@ class KeyFile:
                 self.content: Final = file.read(limit + 1)
         except (OSError, ValueError) as error:  # ValueError: a null byte in the path
             reason = getattr(error, "strerror", None) or error
-            raise ConfigError(f"{self._name} cannot be read: {reason}") from error
+            raise ConfigError(f"{self._name} cannot be read: {reason}") from None
         if len(self.content) > limit:
             raise ConfigError(f"{self._name} is longer than {limit} bytes")
         self._allowed = _from_environment() if allow_group_access is None else allow_group_access

@@ -98,7 +98,7 @@ class Identity:
             raise ConfigError(
                 f"the data directory {directory} cannot be created: {error.strerror}; "
                 "choose another data_dir or change the permissions"
-            ) from error
+            ) from None
         if is_new:
             _log.info("created the data directory %s, so this is a new node", directory.resolve())
         lock = DirectoryLock(directory / LOCK_NAME)
@@ -212,7 +212,7 @@ class DirectoryLock(FileLock):
             raise ConfigError(
                 f"the data directory {path.parent} is in use by {error.holder}; "
                 f"{remedy}, or give this node another data_dir"
-            ) from error
+            ) from error.with_traceback(None)
         except OSError as error:
             raise ConfigError(
                 f"the data directory {path.parent} cannot be locked: {error.strerror}; the node must be able "

@@ -8,6 +8,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import inspect
 
+from mosaik._util.causes import foreign_cause
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
@@ -42,7 +43,7 @@ class Elements(Generic[T]):
             require_round_trip(of)
             self._codec: Codec[T] = Codec(of)
         except (CodecError, TypeError) as error:
-            raise ConfigError(f"a collection cannot hold {of!r}: {error}") from error
+            raise ConfigError(f"a collection cannot hold {of!r}: {error}") from foreign_cause(error)
         self._plain = of if of in _PLAIN else None
         self.shape = describe_shape(of)
         self.decode = self._codec.decode
@@ -50,12 +51,15 @@ class Elements(Generic[T]):
     def encode(self, value: T) -> bytes:
         """Encode a value. Raise `CodecError` if it is of another type, too large or too deeply nested."""
         codec = self._codec
-        encoded = codec.encode(value)
-        if type(value) is self._plain:
-            return encoded
-        if is_too_deep(encoded):
-            raise CodecError(f"the value is nested more than {MAX_NESTING} levels deep")
-        codec.validate([value], [encoded])
+        try:
+            encoded = codec.encode(value)
+            if type(value) is self._plain:
+                return encoded
+            if is_too_deep(encoded):
+                raise CodecError(f"the value is nested more than {MAX_NESTING} levels deep")
+            codec.validate([value], [encoded])
+        except CodecError as error:
+            raise error from foreign_cause(error)
         # Decoding first gives 1 and 1.0 the same encoding where the type is float.
         return codec.encode_canonical(codec.decode(encoded))
 

@@ -2,6 +2,7 @@
 
 from typing import Any, Final
 
+from mosaik._util.causes import foreign_cause
 from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, FrameTooLarge
@@ -33,7 +34,7 @@ class QueryCodec:
             reason = self._describe_misuse(query, Query) or error.__cause__
             raise CodecError(
                 f"{query!r:.200} is not a query of {self._machine}: {reason}"
-            ) from error
+            ) from foreign_cause(error)
 
     def check(self, payload: bytes) -> Any:
         """Decode a query, or raise `CodecError`."""

@@ -5,6 +5,7 @@ from pathlib import Path
 from traceback import walk_tb
 from typing import Any, Final, TypeGuard
 
+from mosaik._util.causes import foreign_cause
 from mosaik.errors import ConfigError
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
@@ -29,9 +30,11 @@ def call_named(name: str, purpose: str) -> object:
     module, _, attribute = name.partition(":")
     try:
         return getattr(import_module(module), attribute)()
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 - the application's code may raise anything
         problem = _describe(error, module, attribute)
-        raise ConfigError(f"cannot {purpose} {name!r}: {problem}") from error
+        # A module with a syntax error never runs, so it has no frame.
+        cause = error if isinstance(error, SyntaxError) else foreign_cause(error)
+        raise ConfigError(f"cannot {purpose} {name!r}: {problem}") from cause
 
 
 def _describe(error: Exception, module: str, attribute: str) -> str:

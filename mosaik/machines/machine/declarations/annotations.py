@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 from mosaik._util.annotations import resolve
+from mosaik._util.causes import foreign_cause
 from mosaik.encoding.annotations import class_in, substituted
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.errors import CodecError, ConfigError
@@ -63,7 +64,7 @@ def evaluate(annotation: Any, owner: type, where: str) -> Any:
             f"{where}: the annotation {annotation!r} cannot be evaluated: {error}. mosaik needs its "
             "value at run time, so define the types that it uses above the machine, and not under "
             "TYPE_CHECKING"
-        ) from error
+        ) from None
 
 
 def require_supported(
@@ -73,7 +74,7 @@ def require_supported(
     try:
         check(of)
     except CodecError as error:
-        raise ConfigError(f"{where}: {error}") from error
+        raise ConfigError(f"{where}: {error}") from foreign_cause(error)
 
 
 def bind_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, dict[Any, Any]]:

@@ -4,6 +4,7 @@ import re
 from typing import Any, NamedTuple, TypeVar, cast, get_origin
 
 from mosaik._util.annotations import describe_unusable
+from mosaik._util.causes import foreign_cause
 from mosaik.encoding.annotations import unaliased
 from mosaik.encoding.records import NEVER
 from mosaik.encoding.stored_names import require_distinct
@@ -40,9 +41,11 @@ def require_describable(rejection: type[Rejected]) -> None:
         fields = rejection_fields(rejection)
         require_distinct(name, {each.name: each.stored_name for each in fields})
     except NameError as error:
-        raise ConfigError(f"in an annotation of {name}, {describe_unusable(error)}") from error
+        raise ConfigError(
+            f"in an annotation of {name}, {describe_unusable(error)}"
+        ) from foreign_cause(error)
     except TypeError as error:
-        raise ConfigError(str(error)) from error
+        raise ConfigError(str(error)) from foreign_cause(error)
     for each in fields:
         require_supported(each.annotation, f"{name}.{each.name}", require_storable)
         if each.retired < NEVER and not each.has_default:
