@@ -10,6 +10,8 @@ The deadline is compared with the clock on every access. A process that was paus
 loss before any of its timers has run. A loss is final, even if a late renewal succeeds.
 
 A renewal overtakes the holder's other calls, and needs no session: a late copy only prolongs the lease.
+A release keeps its place behind those calls. An expiry would overtake them, and let the next holder of a
+lock in before the last one's writes. So the holder renews the lease until its release is applied.
 """
 
 from __future__ import annotations
@@ -31,6 +33,8 @@ TRUSTED_FRACTION: Final = 0.9
 _RENEW_FRACTION: Final = 0.25
 #: Seconds that a caller waits for a revocation, which then continues in the background.
 _CLEANUP_WAIT: Final = 2.0
+#: The timeout of a revocation. After it, the revocation would start again at the end of the holder's backlog.
+_REVOCATION_TIMEOUT: Final = 600.0
 
 #: The event loop holds only weak references to tasks.
 _cleanups: Final[set[asyncio.Task[None]]] = set()
@@ -45,7 +49,7 @@ async def deliver(target: Target, revocation: Revoke | Withdraw) -> None:
     with suppress(MosaikError):
         while True:
             with suppress(Offline, OutcomeUnknown):
-                await execute(target, revocation)
+                await execute(target, revocation, _REVOCATION_TIMEOUT)
                 return
             await asyncio.sleep(RETRY_DELAY)
 
@@ -149,7 +153,7 @@ class Lease:
             self._sent_at = sent_at
 
     async def release(self) -> None:
-        """Stop renewing the lease and end it. Calling this again does nothing.
+        """End the lease, after the commands that were submitted before. Calling this again does nothing.
 
         It does not raise if the group is unavailable. It then returns after two seconds, and keeps
         trying for as long as the client or group is open. Otherwise the lease ends after its TTL.
@@ -161,7 +165,20 @@ class Lease:
         if self.is_held:
             self._ending = "it was released"
         self._renewer.cancel()
-        await clean_up(deliver(self._target, Revoke(self.id)))
+        await clean_up(self._revoke())
+
+    async def _revoke(self) -> None:
+        prolonging = asyncio.create_task(self._prolong())
+        try:
+            await deliver(self._target, Revoke(self.id))
+        finally:
+            prolonging.cancel()
+
+    async def _prolong(self) -> None:
+        while True:
+            await asyncio.sleep(self.ttl * _RENEW_FRACTION)
+            with suppress(MosaikError):
+                await execute_urgent(self._target, Renew(self.id))
 
     async def __aenter__(self) -> Self:
         if not self.is_held:

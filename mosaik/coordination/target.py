@@ -149,13 +149,12 @@ def _is_member(target: object) -> TypeGuard[_Member]:
     return hasattr(target, "feed")
 
 
-async def execute(target: Target, command: Command[R]) -> R:
-    """Replicate a command exactly once and return its result."""
+async def execute(target: Target, command: Command[R], seconds: float | None = None) -> R:
+    """Replicate a command exactly once and return its result. ``seconds`` replaces the usual timeout."""
+    if seconds is None and _is_member(target):
+        seconds = MEMBER_TIMEOUT
     try:
-        if _is_member(target):
-            applied: Applied[R] = await target.execute(command, timeout=MEMBER_TIMEOUT)
-        else:
-            applied = await target.execute(command)
+        applied: Applied[R] = await target.execute(command, timeout=seconds)
     except CodecError as error:
         _explain(error)
         raise

@@ -12,6 +12,7 @@ overdraw separately, so that abandoned uploads do not shut out the small calls.
 """
 
 import asyncio
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -40,6 +41,8 @@ class TrustedCalls:
         self.awaited: Final = Account()
         self._abandoned: Final = Account(), Account()
         self.callers: Final[set[object]] = set()
+        #: The caller that was trusted last, and the function that ends its trust.
+        self._latest: tuple[asyncio.Future[Any], Callable[[object], None]] | None = None
 
     def forgive(self) -> None:
         """Note that the limit has room, although the abandoned calls count against it."""
@@ -48,6 +51,9 @@ class TrustedCalls:
 
     def abandoned(self, size: int) -> Account:
         """Return the calls that were abandoned since `forgive`, and are like one of ``size`` bytes."""
+        # Tasks that start together all run before the callback for the end of the first one does.
+        if self._latest is not None and self._latest[0].done():
+            self._latest[1](None)
         return self._abandoned[size > SMALL_CALL]
 
     def may_trust(self) -> bool:
@@ -66,11 +72,14 @@ class TrustedCalls:
                 return
             while ends:
                 ends.pop().remove_done_callback(on_end)
+            if self._latest is not None and self._latest[0] is caller:
+                self._latest = None
             self.callers.remove(caller)
             self.awaited.add(-count, -size)
             if call.cancelled() or not call.done():
-                self.abandoned(size).add(count, size)
+                self._abandoned[size > SMALL_CALL].add(count, size)
 
+        self._latest = caller, on_end
         self.callers.add(caller)
         self.awaited.add(count, size)
         for each in ends:

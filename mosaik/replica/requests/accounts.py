@@ -69,7 +69,7 @@ class Accounts:
             trusted.forgive()
         if 2 * (memory + trusted.awaited.size) >= self.limit and self._may_trust(request):
             trusted.trust(request.futures[0], len(request.payloads), request.size)
-            request.is_open &= has_room  # The calls that join a request are not checked.
+            request.is_open = False  # A call that joined it would be neither checked nor trusted.
         elif has_room:
             self._footprint.latest = ref(request)
         else:

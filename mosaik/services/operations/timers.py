@@ -1,5 +1,6 @@
 """An operator's access to a `Machine`'s timers (scheduled commands). It runs no code of the application."""
 
+from collections.abc import Hashable
 from itertools import islice
 
 from mosaik.replica.apply.sweep_reports import SweepReport
@@ -24,17 +25,17 @@ async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
     return [TimerReport(**each._asdict()) for each in islice(schedule.timers(), limit)]
 
 
-async def cancel_timer(running: RunningGroup, key: str) -> bool:
+async def cancel_timer(running: RunningGroup, key: str, source: Hashable = OPERATORS) -> bool:
     """Execute a command that removes the timer ``key``. Return False if there was no such timer."""
     command = running.host.kind.schedule().cancellation(key)
-    applied = await running.requests.execute_in_session(command, None, None, source=OPERATORS)
+    applied = await running.requests.execute_in_session(command, None, None, source=source)
     return bool(applied.result)
 
 
-async def retry_timer(running: RunningGroup, key: str) -> bool:
+async def retry_timer(running: RunningGroup, key: str, source: Hashable = OPERATORS) -> bool:
     """Execute a command that makes the failed timer ``key`` fire again. Return False if there was none."""
     command = running.host.kind.schedule().retry(key)
-    applied = await running.requests.execute_in_session(command, None, None, source=OPERATORS)
+    applied = await running.requests.execute_in_session(command, None, None, source=source)
     return bool(applied.result)
 
 

@@ -7,7 +7,7 @@ why a change cannot succeed. Safety does not depend on them: the leader removes 
 majority of the others has stored a new entry; see `mosaik.consensus.membership.reconfigure`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 
 import msgspec
 
@@ -19,6 +19,7 @@ from mosaik.primitives.membership import Configuration, Member, Role
 from mosaik.primitives.old_release import SKIPPED_CLIENT
 from mosaik.replica.identity.config import SETTINGS
 from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.requests.request import OPERATORS
 from mosaik.replica.state import FENCED
 from mosaik.services.backup.online import stream_group
 from mosaik.services.key_rotation import finish_key_rotation
@@ -68,8 +69,13 @@ async def perform(
     return await run_operation(running, operation)
 
 
-async def run_operation(running: RunningGroup, operation: Operation) -> object:
-    """Carry out an operation without the checks of `perform`, and return its result."""
+async def run_operation(
+    running: RunningGroup, operation: Operation, source: Hashable = OPERATORS
+) -> object:
+    """Carry out an operation without the checks of `perform`, and return its result.
+
+    A change of a timer, and a purge, follow the earlier commands of ``source``.
+    """
     match operation:
         case operations.GetStatus():
             return await report_status(running, operation)
@@ -89,9 +95,9 @@ async def run_operation(running: RunningGroup, operation: Operation) -> object:
         case operations.ListTimers():
             return await list_timers(running, operation.limit)
         case operations.CancelTimer():
-            return await cancel_timer(running, operation.key)
+            return await cancel_timer(running, operation.key, source)
         case operations.RetryTimer():
-            return await retry_timer(running, operation.key)
+            return await retry_timer(running, operation.key, source)
         case operations.GetSchema():
             return await read_schema(running, operation.commands)
         case operations.CheckRows():
@@ -125,7 +131,7 @@ async def run_operation(running: RunningGroup, operation: Operation) -> object:
             return await pause_tasks(running, operation.function, is_paused=False)
         case operations.BeginPurge():
             # A request has a timeout, so the operator has waited for the sweeps itself.
-            return await begin_purge(running, backups=operation.backups, waits=False)
+            return await begin_purge(running, backups=operation.backups, waits=False, source=source)
         case operations.GetPurge():
             return await report_purge(running)
         case operations.ForgetMember():
