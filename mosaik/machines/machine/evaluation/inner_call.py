@@ -57,11 +57,15 @@ class InnerCall:
             access.failure.__cause__ = access.failure.__cause__ or error
 
     def _undo(self, error: BaseException) -> None:
-        if isinstance(error, Rejected):
-            # Copy the rejection's values before the undo changes them. A client would see the same values.
-            copy = detach(error)
-            error.args = copy.args
-            vars(error).update(vars(copy))
+        keep_values(error)
         del self._transaction.events[self._event_count :]
         del self._transaction.tasks[self._task_count :]
         self._savepoint.undo()
+
+
+def keep_values(error: BaseException) -> None:
+    """Copy a rejection's values before an undo changes them. A client would see the same values."""
+    if isinstance(error, Rejected):
+        copy = detach(error)
+        error.args = copy.args
+        vars(error).update(vars(copy))

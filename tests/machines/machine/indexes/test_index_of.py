@@ -10,7 +10,17 @@ from typing import Annotated, Any, Generic, TypeVar
 
 import pytest
 
-from mosaik import ConfigError, DuplicateKey, IndexOf, Machine, Table, command, query
+from mosaik import (
+    ConfigError,
+    DuplicateKey,
+    IndexOf,
+    Machine,
+    Rejected,
+    Retired,
+    Table,
+    command,
+    query,
+)
 from mosaik.state_machine.values import keys
 from mosaik.testing import MachineHarness, check_machine
 from tests.groups.upgrades.releases import attribute, field, release, version
@@ -69,9 +79,63 @@ def test_machine_without_a_group_has_its_index_also_as_a_copy() -> None:
             plain.by_email["b"] = 2
         with pytest.raises(ConfigError, match="is an index"):
             plain.by_email = Table()
-        plain.put(2, "a")
+        plain.users[2] = User("a")
         with pytest.raises(DuplicateKey):
             plain.find("a")
+
+
+class Editing(Users):
+    edits: list[int] = []
+
+    @command
+    def edit(self, emails: dict[int, str], *, rejects: bool = False) -> None:
+        for key, email in emails.items():
+            self.edits.append(key)
+            self.users[key].email = email
+        if rejects:
+            raise Rejected(self.edits)
+
+
+def test_plain_instance_refuses_a_duplicate_and_undoes_the_command() -> None:
+    plain = Editing()
+    with pytest.raises(DuplicateKey, match=r"users\[0\] and users\[1\] both have 'root'"):
+        plain.put(1, "root")
+    plain.put(1, "a")
+    record = plain.users[1]
+    with pytest.raises(DuplicateKey):
+        plain.edit({1: "root"})
+    assert (plain.users, plain.edits) == ({0: User("root"), 1: User("a")}, [])
+    assert plain.users[1] is record
+
+
+def test_plain_instance_keeps_no_duplicate_of_a_rejected_command() -> None:
+    plain = Editing()
+    plain.put(1, "a")
+    assert plain.edits == []
+    with pytest.raises(Rejected) as raised:
+        plain.edit({1: "root"}, rejects=True)
+    assert raised.value.args == ([1],)
+    assert (plain.by_email, plain.edits) == ({"root": 0, "a": 1}, [])
+
+
+def test_plain_instance_accepts_what_a_group_accepts() -> None:
+    plain = Editing()
+    assert plain.put_new(["a", "root", "a", "b"]) == {"root": 0, "a": 1, "b": 2}
+    plain.edit({1: "b", 2: "a"})
+    assert plain.by_email == {"root": 0, "a": 2, "b": 1}
+
+
+def test_plain_instance_ignores_a_retired_unique_index() -> None:
+    class Lenient(Machine, name="users", version=2):
+        users: dict[int, User] = {0: User("root")}
+        by_email: Annotated[Table[str, int], IndexOf("users", "email", unique=True), Retired(2)]
+
+        @command
+        def put(self, key: int, email: str) -> None:
+            self.users[key] = User(email)
+
+    (plain := Lenient()).put(1, "root")
+    assert len(plain.users) == 2
 
 
 @pytest.mark.slow
