@@ -189,9 +189,21 @@ def deleting_storage(where: str, *, data_dir: Path | None) -> AbstractContextMan
 
 
 def list_backends() -> list[Backend]:
-    """Return every registered backend, sorted by scheme. Imports the backends but not their drivers."""
-    result = sorted(_registered(), key=lambda point: (point.name, _source(point)))
-    return [_describe(point) for point in result]
+    """Return the backends that a user can choose, sorted by scheme. Imports them, but not their drivers."""
+    return [msgspec.structs.replace(_describe(point), scheme=name) for name, point in _offered()]
+
+
+def _offered() -> list[tuple[str, EntryPoint]]:
+    """Return the schemes to show to a user, in order, each with its entry point.
+
+    The wrapper ``switched`` is only for the test cluster. ``mysql`` has no entry point of its own, but unlike
+    ``postgres`` it names another product than the backend that serves it.
+    """
+    points = [it for it in _registered() if not (it.name == "switched" and is_own(it))]
+    offered = [(point.name, point) for point in points]
+    if all(point.name != "mysql" for point in points):
+        offered += [("mysql", point) for point in points if point.name == SERVERS["mysql"]]
+    return sorted(offered, key=lambda each: (each[0], _source(each[1])))
 
 
 def _absolute(data_dir: str | os.PathLike[str] | None) -> Path | None:
@@ -276,7 +288,7 @@ def _find(scheme: str) -> EntryPoint:
         )
     for point in points:
         return point
-    known = sorted({point.name for point in _registered()})
+    known = sorted({name for name, _ in _offered()})
     # importlib caches a directory that it failed to list, for example for lack of descriptors, as
     # empty.
     MetadataPathFinder().invalidate_caches()

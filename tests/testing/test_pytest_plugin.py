@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from mosaik import ConfigError, EncryptionKey
-from mosaik.machines import Map
+from mosaik.machines import Counter, Map
 from mosaik.testing import Cluster, ProcessEnded
 from mosaik.testing.storage import BackendUnderTest
 from tests.platforms import needs_posix
@@ -109,10 +109,7 @@ def test_closest_marker_wins(tmp_path: Path) -> None:
     ("argument", "remedy"),
     [
         ("nods=3", "has no argument nods; valid arguments: directory, nodes, storage"),
-        (
-            "machine=dict",
-            ("takes an import path because each node is a separate process; use 'builtins:dict'"),
-        ),
+        ("machine=lambda: None", "which cannot import the machine"),
         ("nodes='3'", "nodes must be an integer of at least 1"),
         ("start_timeout='3m'", "pass a positive number of seconds"),
     ],
@@ -124,10 +121,15 @@ def test_invalid_marker_argument_is_reported_with_remedy(
     assert remedy in run(tmp_path, text).stdout
 
 
-@pytest.mark.mosaik(machine=object())
+@pytest.mark.mosaik(machine=Map(str, int))
 def test_instance_as_machine_is_refused_with_its_class(request: pytest.FixtureRequest) -> None:
-    with pytest.raises(pytest.UsageError, match="use 'builtins:object'"):
+    with pytest.raises(ConfigError, match="pass the class Map, not an instance"):
         request.getfixturevalue("cluster")
+
+
+@pytest.mark.mosaik(nodes=1, machine=Counter)
+def test_marker_takes_the_class_of_the_machine(cluster: Cluster) -> None:
+    assert cluster.nodes[0].settings["group"]["machine"] == "mosaik.machines.counter:Counter"
 
 
 @pytest.mark.mosaik(nodes=2, machine=["old:Bank", "new:Bank"])
@@ -312,7 +314,7 @@ def test_cluster_works_across_consecutive_event_loops(tmp_path: Path) -> None:
     result = run(
         tmp_path,
         "import asyncio, pytest\n"
-        "from mosaik.machines import Map\n"
+        "from mosaik.machines import Counter, Map\n"
         "async def ask(cluster, what, asked):\n"
         "    async with cluster:\n"
         "        return await getattr(await cluster.leader(), what)(asked)\n"

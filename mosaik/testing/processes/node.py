@@ -25,6 +25,7 @@ from mosaik.testing.faults import (
     write_faults,
 )
 from mosaik.testing.processes.forked import fork_node
+from mosaik.testing.processes.machine_names import MachineSource, import_name
 from mosaik.testing.processes.process import MAX_LINE, Child, Process, ProcessEnded, ProcessEvent
 from mosaik.testing.processes.results import ResultReader
 from mosaik.testing.report.masking import mask_for
@@ -215,20 +216,23 @@ class ClusterNode:
         await self.kill()
         await self.start()
 
-    async def deploy(self, machine: str) -> None:
+    async def deploy(self, machine: MachineSource) -> None:
         """Stop the node gracefully, start it with another state machine, and wait until it is online.
 
         This is one step of a rolling upgrade or of a rollback. Later restarts keep the new machine.
 
         Args:
-            machine: The state machine's class or factory, as `package.module:name`.
+            machine: The state machine's class or factory, or the `package.module:name` of either. Its
+                module must be on the cluster's `path`, or beside the cluster's first machine.
 
         Raises:
+            ConfigError: No other process could import the class or factory. The node keeps running.
             ProcessEnded: The node exited or did not come online. The message includes the end of
                 its log, which says so if the group refused the machine.
         """
+        name = import_name(machine)
         await self.stop()
-        self.settings["group"]["machine"] = machine
+        self.settings["group"]["machine"] = name
         await self.start()
         await self.wait_online()
 

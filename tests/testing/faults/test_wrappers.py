@@ -15,7 +15,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik.cli import main
 from mosaik.errors import (
     ConfigError,
     Offline,
@@ -27,7 +26,7 @@ from mosaik.errors import (
 from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.storage import Change, Engine, GroupLog, Writer, list_backends, open_storage
+from mosaik.storage import Change, Engine, GroupLog, Writer, open_storage
 from mosaik.storage.framework.pool import Store
 from mosaik.storage.framework.store import EngineStore
 from mosaik.testing import NodeDisk
@@ -167,16 +166,6 @@ def test_wrapper_is_applied_once_and_affects_every_handle(opened: Opener) -> Non
         append(direct.log(identity("c")))
     with pytest.raises(StoragePoisoned):
         one.log(identity("a"))
-
-
-def test_backend_list_marks_wrappers(capsys: pytest.CaptureFixture[str]) -> None:
-    marked = {each.scheme for each in list_backends() if each.wraps}
-    assert "switched" in marked
-    assert "sqlite" not in marked
-    assert main(["storage", "list"]) == 0
-    lines = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()}
-    assert lines["switched"].endswith("(those of the wrapped backend)")
-    assert "wrapped" not in lines["sqlite"]
 
 
 FUNCTIONAL = rules(Guarantee.FUNCTIONAL)
