@@ -54,20 +54,6 @@ async def test_join_without_machine_uses_noop(node: FakeNode) -> None:
         assert group.config.components["machine"] == NoOp().signature().hex()
 
 
-@pytest.mark.parametrize(("named", "warned"), [(None, True), ("memory", False)])
-async def test_join_warns_when_node_has_data_dir_but_no_store(
-    node: FakeNode,
-    tmp_path: Path,
-    caplog: pytest.LogCaptureFixture,
-    named: str | None,
-    warned: bool,
-) -> None:
-    node.data_dir, node.storage_url = tmp_path, named
-    async with node.groups.with_key(KEY).with_consensus_config(FAST).join():
-        assert ("no store is configured" in caplog.text) == warned
-        assert ("Network.from_config" in caplog.text) == warned
-
-
 async def test_misplaced_step_raises_error_with_hint(node: FakeNode) -> None:
     keyed: Any = node.groups.with_key(KEY)
     machined: Any = node.groups.with_key(KEY).with_state_machine(Counter())

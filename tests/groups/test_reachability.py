@@ -36,7 +36,7 @@ async def test_node_on_loopback_says_so_only_if_its_peers_are_on_other_hosts(
     monkeypatch.setattr(tls, "_connected_socket", refuse)
     monkeypatch.setattr(discovery, "_START_GRACE", 0)
     member = await members.join(
-        network={"bootstrap": [f"{peer}:1"]}, storage=None, consensus={"bootstrap_expect": 3}
+        network={"bootstrap": [f"{peer}:1"]}, storage="memory", consensus={"bootstrap_expect": 3}
     )
     await until(lambda: "have met" in caplog.text and "connection refused" in caplog.text)
     (problem,) = (
@@ -55,7 +55,7 @@ async def test_members_bond_at_the_bootstrap_addresses_if_the_announced_ones_lea
     *public, private = loopback_addresses(3)
     for address in public:
         network = {"listen": address, "advertise": [private], "bootstrap": public}
-        await members.add(network=network, storage=None)
+        await members.add(network=network, storage="memory")
     await until(
         lambda: all(each.network.discovery().bootstrap_status().is_reached for each in members)
     )

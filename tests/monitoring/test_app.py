@@ -250,7 +250,9 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(
     password, data = "correct-horse", "a-customer-name"
     served = served_node(identity=identity, config=config, data_dir=tmp_path / "node")
     async with served as (network, http):
-        group = (await members.start(new_group_on(network, key=key, machine=Leaky))).group
+        group = (
+            await members.start(new_group_on(network, key=key, machine=Leaky, storage="memory"))
+        ).group
         await group.execute(Leaky.store(data))
         responses = [(await http.get(path)).content for path in REPORTS]
         # Errors take other paths into a report: a machine that raises, and a store that cannot open.

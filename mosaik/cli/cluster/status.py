@@ -60,8 +60,8 @@ async def status(
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem,
     every member has caught up, and all voters are connected to each other. Problems of calls, timers, tasks,
-    zones, the backup, coming expiries, stores on temporary file systems, dropped voters and stranded nodes
-    are shown, but do not make it fail.
+    zones, the backup, coming expiries, stores on temporary file systems, nodes without a chosen store,
+    dropped voters and stranded nodes are shown, but do not make it fail.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")

@@ -25,7 +25,7 @@ from mosaik.services.status.problems import (
     tasks,
     upgrades,
 )
-from mosaik.services.status.problems.catalog import DISABLING, problem
+from mosaik.services.status.problems.catalog import DISABLING, NOTICES, problem
 from mosaik.services.status.reports import GroupReport, Problem
 
 
@@ -47,6 +47,8 @@ def find_problems(
         found += access.local_problems(running)
         # It is not among `own_problems`, because a member of 0.14 takes an unknown code for ill health.
         found += store.place_problems(running)
+    # A readiness probe quotes the first problem as its reason, which a notice never is.
+    found.sort(key=lambda each: each.code in NOTICES)
     # Each of these explains a split, and its remedy also ends that split.
     first = "awaiting_members", "stranded"
     found.sort(key=lambda each: (each.severity != "critical", each.code not in first))
