@@ -4,7 +4,7 @@ import site
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from mosaik.errors import ConfigError
 from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -13,11 +13,11 @@ from mosaik.state_machine.protocol.state_machine import StateMachine
 MachineSource = str | Callable[[], StateMachine[Any, Any, Any]]
 
 
-def import_name(machine: MachineSource) -> str:
+def import_name(machine: object) -> str:
     """Return a machine's ``package.module:name``. Raise `ConfigError` if no other process could import it."""
     if isinstance(machine, str):
         return machine
-    if issubclass(cls := cast("type[object]", type(machine)), StateMachine):
+    if issubclass(cls := type(machine), StateMachine):
         raise ConfigError(f"pass the class {cls.__name__}, not an instance of it")
     if not callable(machine) or (isinstance(machine, type) and StateMachine not in machine.__mro__):
         raise ConfigError(

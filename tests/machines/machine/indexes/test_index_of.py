@@ -115,7 +115,8 @@ def test_plain_instance_keeps_no_duplicate_of_a_rejected_command() -> None:
     with pytest.raises(Rejected) as raised:
         plain.edit({1: "root"}, rejects=True)
     assert raised.value.args == ([1],)
-    assert (plain.by_email, plain.edits) == ({"root": 0, "a": 1}, [])
+    assert plain.by_email == {"root": 0, "a": 1}
+    assert plain.edits == []
 
 
 def test_plain_instance_accepts_what_a_group_accepts() -> None:
