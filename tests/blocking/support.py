@@ -24,7 +24,7 @@ ALONE: Final = ConsensusConfig(bootstrap_delay=0.01, bootstrap_expect=1)
 
 def join(network: Network, key: GroupKey, machine: StateMachine[C, Q, R]) -> Group[C, Q, R]:
     stage = network.groups().with_key(key).with_consensus_config(ALONE)
-    group = stage.with_state_machine(machine).join()
+    group = stage.with_state_machine(machine).with_log_storage("memory").join()
     group.when(timeout=20).online()
     return group
 

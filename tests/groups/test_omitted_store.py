@@ -12,13 +12,14 @@ from typing import Any
 
 import pytest
 
-from mosaik import GroupKey, Network, blocking
+from mosaik import GroupKey, Network, Operator, blocking
 from mosaik.blocking import loop
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.collections import Dict
 from mosaik.config import Config
 from mosaik.machines import Counter, NoOp
 from mosaik.services.server.operations import GetStatus
+from mosaik.testing import Cluster
 from tests.services.status.reports import codes, report_with
 from tests.support.fakes import KEY
 from tests.support.members import Members
@@ -36,11 +37,9 @@ JOINS: dict[str, Join] = {
 each_join = pytest.mark.parametrize("join", JOINS.values(), ids=JOINS.keys())
 
 
-def config_in(directory: Path, storage: str = "") -> Config:
+def config_in(directory: Path) -> Config:
     GroupKey.generate().write_file(directory / "group.key")
-    text = (
-        f'network = {{name = "test", data_dir = "data"}}\ngroup.key_file = "group.key"\n{storage}'
-    )
+    text = 'network = {name = "test", data_dir = "data"}\ngroup.key_file = "group.key"\n'
     (directory / "mosaik.toml").write_text(text)
     return Config.load(directory / "mosaik.toml", environ={})
 
@@ -125,3 +124,18 @@ async def test_problem_comes_after_those_that_need_attention(members: Members) -
     report = await report_with(leader.group, lambda it: "member_unreachable" in codes(it))
     assert codes(report)[0] != "store_not_chosen"
     assert "store_not_chosen" in codes(report)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_node_command_logs_the_warning_and_passes_a_wait(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, nodes=1, consensus={"bootstrap_delay": 0})
+    (node,) = cluster.nodes
+    del node.settings["storage"]
+    async with cluster:
+        await cluster.wait_online()
+        async with Operator(cluster.network, bootstrap=cluster.addresses, key=cluster.key) as it:
+            report = await it.status()
+    assert "store_not_chosen" in codes(report)
+    assert _find_obstacle(report, 1, 0) is None
+    assert "A later release will refuse" in (tmp_path / "node-1.log").read_text()

@@ -244,15 +244,13 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(
     (tmp_path / "ticket").touch(mode=0o600)
     (tmp_path / "ticket").write_bytes(ticket)
     (tmp_path / "mosaik.toml").write_text(
-        '[group]\nissuer_keys = ["issuer.pub"]\nticket_file = "ticket"\n'
+        '[storage]\nurl = "memory"\n[group]\nissuer_keys = ["issuer.pub"]\nticket_file = "ticket"\n'
     )
     config = Config.load(tmp_path / "mosaik.toml")
     password, data = "correct-horse", "a-customer-name"
     served = served_node(identity=identity, config=config, data_dir=tmp_path / "node")
     async with served as (network, http):
-        group = (
-            await members.start(new_group_on(network, key=key, machine=Leaky, storage="memory"))
-        ).group
+        group = (await members.start(new_group_on(network, key=key, machine=Leaky))).group
         await group.execute(Leaky.store(data))
         responses = [(await http.get(path)).content for path in REPORTS]
         # Errors take other paths into a report: a machine that raises, and a store that cannot open.

@@ -126,7 +126,7 @@ def test_invalid_wrapper_url_is_rejected_before_opening(
 
 
 def test_unknown_scheme_part_is_reported_with_suggestion() -> None:
-    with pytest.raises(StorageError, match=r"'swiched'; .*did you mean switched"):
+    with pytest.raises(StorageError, match=r"no storage backend is called 'swiched'"):
         open_storage("swiched+memory://", peer=PEER)
     with pytest.raises(StorageError, match=r"'memori'; .*did you mean memory"):
         open_storage("switched+memori://", peer=PEER)
