@@ -244,7 +244,7 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(
     (tmp_path / "ticket").touch(mode=0o600)
     (tmp_path / "ticket").write_bytes(ticket)
     (tmp_path / "mosaik.toml").write_text(
-        '[group]\nissuer_keys = ["issuer.pub"]\nticket_file = "ticket"\n'
+        '[storage]\nurl = "memory"\n[group]\nissuer_keys = ["issuer.pub"]\nticket_file = "ticket"\n'
     )
     config = Config.load(tmp_path / "mosaik.toml")
     password, data = "correct-horse", "a-customer-name"
