@@ -33,7 +33,8 @@ TRUSTED_FRACTION: Final = 0.9
 _RENEW_FRACTION: Final = 0.25
 #: Seconds that a caller waits for a revocation, which then continues in the background.
 _CLEANUP_WAIT: Final = 2.0
-#: The timeout of a revocation. After it, the revocation would start again at the end of the holder's backlog.
+#: The timeout of a revocation through a `Group`, where a backlog of feeds can outlast the usual one. After
+#: it, the revocation starts again at the end of that backlog.
 _REVOCATION_TIMEOUT: Final = 600.0
 
 #: The event loop holds only weak references to tasks.

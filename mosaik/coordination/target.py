@@ -149,12 +149,14 @@ def _is_member(target: object) -> TypeGuard[_Member]:
     return hasattr(target, "feed")
 
 
-async def execute(target: Target, command: Command[R], seconds: float | None = None) -> R:
-    """Replicate a command exactly once and return its result. ``seconds`` replaces the usual timeout."""
-    if seconds is None and _is_member(target):
-        seconds = MEMBER_TIMEOUT
+async def execute(target: Target, command: Command[R], member_timeout: float | None = None) -> R:
+    """Replicate a command exactly once and return its result."""
     try:
-        applied: Applied[R] = await target.execute(command, timeout=seconds)
+        if _is_member(target):
+            timeout = member_timeout or MEMBER_TIMEOUT
+            applied: Applied[R] = await target.execute(command, timeout=timeout)
+        else:
+            applied = await target.execute(command)
     except CodecError as error:
         _explain(error)
         raise

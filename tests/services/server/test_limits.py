@@ -11,6 +11,7 @@ import pytest
 
 from mosaik import Client
 from mosaik.client import connection as client_connection
+from mosaik.client import handshake
 from mosaik.client.calls import CallBatch
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import KV
@@ -223,7 +224,7 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
 async def test_clients_of_one_loop_take_turns_to_shake_hands(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    shake_hands, active, most = client_connection.authenticate, 0, 0
+    shake_hands, active, most = handshake.authenticate, 0, 0
 
     async def counted(*arguments: Any) -> Any:
         nonlocal active, most

@@ -267,7 +267,7 @@ class Gallery(Machine, name="gallery"):
 
 
 async def edit_row(member: Member, attribute: str, key: str, fields: dict[str, str]) -> None:
-    text = msgspec.json.encode([corrections.Edit(attribute, key, fields)]).decode()
+    text = msgspec.json.encode([Edit(attribute, key, fields)]).decode()
     await member.group.execute(rows_of(member).correction("why", None, text))
 
 
