@@ -38,7 +38,6 @@ import _thread
 import asyncio
 import atexit
 import ctypes
-import sys
 import threading
 import time
 import traceback
@@ -48,6 +47,7 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from mosaik._system.descriptors import track_loop
 from mosaik._system.forks import around_fork, in_forked_child, notice_fork
+from mosaik._system.frames import top_frames
 from mosaik._system.gevent import (
     Latch,
     forget_native_thread,
@@ -202,7 +202,7 @@ class LoopThread:
 
     def _is_at_breakpoint(self) -> bool:
         """Return True if the loop's thread is stopped in pdb, or in another debugger built on `bdb`."""
-        for top in sys._current_frames().values():  # pyright: ignore[reportPrivateUsage]
+        for top in top_frames().values():
             frames = [frame for frame, _ in traceback.walk_stack(top)]
             if any(frame.f_code is LoopThread._serve.__code__ for frame in frames):
                 return any(frame.f_globals.get("__name__") == "bdb" for frame in frames)

@@ -5,13 +5,13 @@ Nothing here reads a source file, so it may run on an event loop or without a fr
 
 import asyncio
 import os
-import sys
 from collections.abc import Iterable, Iterator
 from itertools import dropwhile
 from traceback import walk_stack, walk_tb
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
+from mosaik._system.frames import top_frames
 from mosaik._util.urls import mask_urls_in
 
 _STORAGE: Final = os.path.dirname(__file__) + os.sep
@@ -77,8 +77,7 @@ def with_origin(error: BaseException) -> str:
 
 def storage_frames() -> dict[int, list[FrameType]]:
     """Return each thread's stack by thread id, from its outermost frame in `mosaik.storage` inwards."""
-    tops = sys._current_frames  # pyright: ignore[reportPrivateUsage]
-    return {thread: _from_storage_inwards(top) for thread, top in tops().items()}
+    return {thread: _from_storage_inwards(top) for thread, top in top_frames().items()}
 
 
 def running_calls() -> str:

@@ -1,10 +1,12 @@
 """The time limit ends a call before the election timeout, but does not count a pause."""
 
+import gc
 import time
 
 import pytest
 
 from mosaik.errors import TimeLimitExceeded
+from mosaik.machines.machine.evaluation import budget as budgets
 from mosaik.machines.machine.evaluation.budget import Budget
 
 ELECTION_TIMEOUT = 2.0
@@ -52,3 +54,21 @@ def test_budget_does_not_count_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
         budget.check()
     clocks.run_to_limit(budget, 1.0)
     assert clocks.cpu == pytest.approx(0.5, abs=0.02)
+
+
+@pytest.mark.parametrize(("is_free_threaded", "generation"), [(False, 2), (True, 0)])
+def test_budget_does_not_count_the_first_collection_of_the_whole_heap(
+    monkeypatch: pytest.MonkeyPatch, is_free_threaded: bool, generation: int
+) -> None:
+    monkeypatch.setattr(budgets, "_ALWAYS_FULL", is_free_threaded)
+    monkeypatch.setattr(budgets, "_collections", budgets._Collections())
+    clocks = Clocks(monkeypatch)
+    gc.disable()  # A real collection must not use up the exemption.
+    try:
+        budget = Budget(ELECTION_TIMEOUT)
+        for phase in "start", "stop":
+            budgets._count_collection(phase, {"generation": generation})
+            clocks.cpu = clocks.elapsed = 1.0
+    finally:
+        gc.enable()
+    budget.check()
