@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from typing import Any, Final
 from zlib import crc32
 
-import zstandard
 from blake3 import blake3
 
+from mosaik._util.zstd import zstd
 from mosaik.admin.force_new import plan as recovery
 from mosaik.cli.log.dump import entry_fields, format_payload
 from mosaik.config import Config
@@ -355,7 +355,7 @@ def snapshot_contents(data: bytes) -> None:
     """Read the data as the uncompressed bytes of a valid file, and restore a `Map` from them."""
     header, _ = snapshots.split_records(snapshots.encode())
     end = struct.pack(">Q", len(data)) + blake3(data).digest()
-    file = snapshots.join_records([header, (b"B", zstandard.compress(data)), (b"E", end)])
+    file = snapshots.join_records([header, (b"B", zstd.compress(data)), (b"E", end)])
     chunks = snapshots.decode(file)
     assert b"".join(struct.pack(">I", len(chunk)) + chunk for chunk in chunks) == data
     SNAPSHOT_MAP.restore(chunks)
@@ -367,7 +367,7 @@ SNAPSHOT_MAP: Final = Map(str, list[int])
 def snapshot_files() -> Iterator[bytes]:
     file = snapshots.encode(b"\x01", b"\x91\x92\xa1a\x91\x07")
     yield file
-    yield zstandard.decompress(snapshots.split_records(file)[1][1])
+    yield zstd.decompress(snapshots.split_records(file)[1][1])
 
 
 # -- hand-written input ----------------------------------------------------------------------------

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-import zstandard
 
+from mosaik._util.zstd import zstd
 from tests.etcd.differential.endpoint import Endpoint
 from tests.etcd.differential.normal_form import Json, Step
 from tests.etcd.differential.workload import Workload
@@ -78,8 +78,8 @@ def _lines(reply: Json) -> list[str]:
 
 
 def save(transcript: Transcript) -> None:
-    RECORDED.write_bytes(zstandard.compress(msgspec.json.encode(transcript), 19))
+    RECORDED.write_bytes(zstd.compress(msgspec.json.encode(transcript), 19))
 
 
 def load() -> Transcript:
-    return msgspec.json.decode(zstandard.decompress(RECORDED.read_bytes()), type=Transcript)
+    return msgspec.json.decode(zstd.decompress(RECORDED.read_bytes()), type=Transcript)

@@ -5,9 +5,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-import zstandard
-
 from mosaik import Machine, Table, command, query
+from mosaik._util.zstd import zstd
+from tests.storage.snapshots.frames import ZSTD_MAGIC
 
 MARK: Final = "erase.me@example.com"
 BACKENDS: Final[tuple[str, ...]] = ("sqlite", "lmdb", "rocksdb")
@@ -61,8 +61,8 @@ def holders(directory: Path) -> list[str]:
 
 def _holds(data: bytes) -> bool:
     at = -1
-    while (at := data.find(zstandard.FRAME_HEADER, at + 1)) >= 0:
-        with suppress(zstandard.ZstdError):
-            if MARK.encode() in zstandard.ZstdDecompressor().decompressobj().decompress(data[at:]):
+    while (at := data.find(ZSTD_MAGIC, at + 1)) >= 0:
+        with suppress(zstd.ZstdError):
+            if MARK.encode() in zstd.ZstdDecompressor().decompress(data[at:]):
                 return True
     return MARK.encode() in data

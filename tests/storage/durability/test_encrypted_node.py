@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import zstandard
 
 from examples.journal import Journal
 from mosaik import (
@@ -23,6 +22,7 @@ from mosaik import (
     GroupTerminated,
     Network,
 )
+from mosaik._util.zstd import zstd
 from mosaik.cli import main
 from mosaik.config import Config
 from mosaik.errors import CorruptEntry, StorageMismatch
@@ -32,6 +32,7 @@ from mosaik.primitives.encryption import using_keys
 from mosaik.storage import Batch, open_storage
 from mosaik.storage.adapter.state_record import RECORDS_START
 from mosaik.storage.backup.checked import check_backup
+from tests.storage.snapshots.frames import ZSTD_MAGIC
 from tests.storage.snapshots.s3_server import s3_url, serve_s3
 from tests.storage.stores import require
 from tests.support.fakes import KEY as GROUP_KEY
@@ -100,9 +101,9 @@ async def refusal(
 
 def has_marker(data: bytes) -> bool:
     views = [data]
-    for frame in re.finditer(re.escape(zstandard.FRAME_HEADER), data):
-        with suppress(zstandard.ZstdError):
-            decompressor = zstandard.ZstdDecompressor().decompressobj()
+    for frame in re.finditer(re.escape(ZSTD_MAGIC), data):
+        with suppress(zstd.ZstdError):
+            decompressor = zstd.ZstdDecompressor()
             views.append(decompressor.decompress(data[frame.start() :]))
     return any(MARKER in view for view in views)
 

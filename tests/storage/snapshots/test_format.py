@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import zstandard
 from blake3 import blake3
 
+from mosaik._util.zstd import zstd
 from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
 from mosaik.machines import Map
 from mosaik.primitives.hard_state import SnapshotMetadata
@@ -66,8 +66,10 @@ def test_every_truncation_is_rejected() -> None:
             decode(FILE[:size])
 
 
-def block_of(plain: bytes, **options: Any) -> tuple[bytes, bytes]:
-    return b"B", zstandard.ZstdCompressor(**options).compress(plain)
+def block_of(plain: bytes, *, is_sized: bool = True) -> tuple[bytes, bytes]:
+    return b"B", zstd.compress(
+        plain, options={zstd.CompressionParameter.content_size_flag: is_sized}
+    )
 
 
 def file_of(plain: bytes, **options: Any) -> bytes:
@@ -92,7 +94,7 @@ INVALID = {
     "truncated frame": (join_records([HEADER, (b"B", BLOCK[1][:-1]), END]), "is corrupt"),
     "two frames": (join_records([HEADER, (b"B", BLOCK[1] * 2), END]), "is corrupt"),
     "huge block": (file_of(bytes(BLOCK_SIZE + 4)), "invalid size"),
-    "unsized block": (file_of(bytes(4), write_content_size=False), "invalid size"),
+    "unsized block": (file_of(bytes(4), is_sized=False), "invalid size"),
     "huge chunk": (file_of(struct.pack(">I", MAX_CHUNK_SIZE + 1)), "a chunk states a size"),
     "unfinished chunk": (file_of(b"\0\0\0\2a"), "differ from what was compressed"),
 }

@@ -3,14 +3,15 @@
 Each replica has its own budget of bytes for them. The newest results are *open*: they are in no page yet.
 """
 
+import sys
 from bisect import bisect_left, bisect_right
 from copy import copy
 from operator import attrgetter
 from typing import Final, Self
 
-import zstandard
 from msgspec import msgpack
 
+from mosaik._util import zstd
 from mosaik.replica.sessions.keys.pages import Page, PageRow, PageStore
 
 #: Results are compressed together once they have this many bytes. A larger one has its own page.
@@ -64,7 +65,7 @@ class Results:
         at = bisect_right(self.pages, number, key=attrgetter("first")) - 1
         if at < 0 or number >= (page := self.pages[at]).stop:
             return b""
-        return _decode(zstandard.decompress(page.read()))[number - page.first]
+        return _decode(zstd.decompress(page.read(), sys.maxsize))[number - page.first]
 
     def must_close_before(self, result: bytes) -> bool:
         """Return True if ``result`` does not fit into one page with the results that are in no page yet."""
@@ -82,8 +83,7 @@ class Results:
 
     def close(self) -> ResultPageRow:
         """Compress the results that are in no page yet into a row, from which the caller makes a page."""
-        frame = zstandard.compress(msgpack.encode(self.open), level=1)
-        data = memoryview(frame).tobytes()  # The frame has room for results that do not compress.
+        data = zstd.compress(msgpack.encode(self.open))
         row = ResultPageRow(self.stop - len(self.open), self.stop, self._last_ms, data)
         self._clear_open()
         return row

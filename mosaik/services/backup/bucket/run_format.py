@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import msgspec
-import zstandard
 
+from mosaik._util import zstd
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
 from mosaik.primitives.encryption import Keys
@@ -55,9 +55,6 @@ _header_codec: Final[Codec[RunHeader]] = PlainCodec(RunHeader, limit=1024)
 class RunEncoder:
     """Turns a run into bytes: `start`, and then `entries` any number of times."""
 
-    def __init__(self) -> None:
-        self._compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
-
     def start(self, header: RunHeader) -> bytes:
         return _PREAMBLE + self._frame(_header_codec.encode(header))
 
@@ -80,7 +77,7 @@ class RunEncoder:
         return b"".join(frames)
 
     def _frame(self, plain: bytes) -> bytes:
-        compressed = self._compressor.compress(plain)
+        compressed = zstd.compress(plain, with_checksum=True)
         return _LENGTH.pack(len(compressed)) + compressed
 
 
@@ -93,7 +90,6 @@ class RunDecoder:
 
     def __init__(self, *, was_checked: bool = False) -> None:
         self._was_checked = was_checked
-        self._decompressor = zstandard.ZstdDecompressor()
         self._unread = bytearray()
         self._has_preamble = self._has_header = False
 
@@ -113,7 +109,7 @@ class RunDecoder:
             end = _LENGTH.size + length
             if len(unread) < end:
                 return
-            plain = self._decompress(bytes(unread[_LENGTH.size : end]))
+            plain = zstd.decompress(bytes(unread[_LENGTH.size : end]), _MAX_FRAME)
             del unread[:end]
             yield self._decode_entries(plain) if self._has_header else _header_codec.decode(plain)
             self._has_header = True
@@ -131,15 +127,6 @@ class RunDecoder:
             if batch.first != batch.last and (indices := batch.mismatches()):
                 raise Corruption(indices[0], "its checksum does not match its content")
         return Entries(batches)
-
-    def _decompress(self, frame: bytes) -> bytes:
-        try:
-            # zstandard allocates the size that a frame states, whatever `max_output_size` is.
-            if not 0 < zstandard.frame_content_size(frame) <= _MAX_FRAME:
-                raise CodecError("a frame states an invalid size")
-            return self._decompressor.decompress(frame, allow_extra_data=False)
-        except zstandard.ZstdError as error:
-            raise CodecError(str(error)) from error
 
 
 def reread_run(path: Path, keys: Keys) -> Generator[Entries[Any]]:
