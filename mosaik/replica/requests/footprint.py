@@ -6,8 +6,9 @@ the encoding. For a command that consists of many small objects, they can take t
 
 Measuring every command would cost more than replicating it. So whenever a step has been added to the backlog,
 `Footprint` measures a few commands of the latest request, and takes that sample for all commands of the step.
-It does so only when a further call arrives, so a caller that awaits each call is never delayed. The samples
-are forgotten with the backlog that they describe.
+It does so only when a further call arrives, so a caller that awaits each call is never delayed. Commands
+finish in their order, so the oldest samples are forgotten as the backlog drains. There is thus at most one
+sample for each step of the backlog.
 
 A command may refer to a large object that it does not own, as the row of an ORM refers to its session. A
 sample cannot tell that, so its ratio is capped at what the smallest objects really take.
@@ -18,6 +19,7 @@ would otherwise shut out all other callers until it is done.
 
 import gc
 from bisect import bisect_left
+from collections import deque
 from enum import Enum
 from itertools import accumulate
 from random import Random
@@ -37,7 +39,7 @@ _COMMAND_BYTES: Final = 64
 _SLACK: Final = 1.5
 #: The most bytes of memory for each encoded byte. An empty list takes that much.
 _MAX_RATIO: Final = 64.0
-#: The growth of the backlog, in bytes, after which the next sample is taken.
+#: The bytes of new commands after which the next sample is taken.
 _STEP: Final = 64 * 1024
 #: The most commands in a sample.
 _SAMPLE: Final = 8
@@ -58,8 +60,13 @@ class Footprint:
     def __init__(self) -> None:
         self.latest: ref[Request] | None = None
         self._large: ref[Request] | None = None
+        #: The value of `latest` at the previous estimate.
+        self._seen: ref[Request] | None = None
         #: The encoded bytes of the backlog at the previous estimate, and those added since the last sample.
         self._encoded = self._unsampled = 0
+        #: The encoded bytes and the bytes of memory of each step, oldest first, and the sums of both.
+        self._samples: Final = deque[tuple[int, int]]()
+        self._sampled = self._memory = 0
         #: The bytes of memory for each encoded byte.
         self._ratio = 1.0
         # Fixed positions could always hit the same kind of command, if a producer alternates between kinds.
@@ -78,15 +85,35 @@ class Footprint:
         if large is not None:
             each = large.size / len(large.payloads) + _COMMAND_BYTES
             encoded = max(encoded - int(each * (len(large.payloads) - large.settled)), 0)
-        self._unsampled = min(self._unsampled + max(encoded - self._encoded, 0), encoded)
-        self._encoded = encoded
+        added = max(encoded - self._encoded, 0)
+        if self.latest is not self._seen and latest is not None and latest is not large:
+            # The backlog need not have grown, because older commands may have finished meanwhile.
+            added = max(added, latest.size + _COMMAND_BYTES * len(latest.payloads))
+        self._unsampled = min(self._unsampled + added, encoded)
+        self._encoded, self._seen = encoded, self.latest
         if encoded < _STEP:
             self._ratio, self._unsampled = 1.0, encoded
         elif self._unsampled >= _STEP and latest is not None and latest is not large:
-            sample = min(self._measure(latest), _MAX_RATIO)
-            self._ratio += (sample - self._ratio) * self._unsampled / encoded
+            memory = int(self._unsampled * min(self._measure(latest), _MAX_RATIO))
+            self._samples.append((self._unsampled, memory))
+            self._sampled += self._unsampled
+            self._memory += memory
             self._unsampled = 0
+        while (finished := self._sampled + self._unsampled - encoded) > 0:
+            self._forget_oldest(finished)
+        if self._sampled:
+            self._ratio = self._memory / self._sampled
         return self.convert(0, encoded, requests)
+
+    def _forget_oldest(self, most: int) -> None:
+        """Remove the oldest step, or only ``most`` of its encoded bytes."""
+        size, memory = self._samples.popleft()
+        if size > most:
+            rest = memory * (size - most) // size
+            self._samples.appendleft((size - most, rest))
+            size, memory = most, memory - rest
+        self._sampled -= size
+        self._memory -= memory
 
     def convert(self, count: int, size: int, requests: int) -> int:
         """Return the bytes of memory for commands that are like those of the backlog."""
