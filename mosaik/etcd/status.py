@@ -8,6 +8,7 @@ from typing import Final
 
 from mosaik import errors
 from mosaik.machines.key_value import KeyValueRejected
+from mosaik.replica.requests.accounts import EtcdOverloaded
 
 
 class Code(IntEnum):
@@ -129,6 +130,8 @@ def status_of(error: Exception) -> StatusError:
             return StatusError(Code.FAILED_PRECONDITION, f"mosaik: {error}")
         case errors.GroupTerminated() | OSError():
             return stopped()
+        case EtcdOverloaded():
+            return StatusError(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
         case errors.GroupError():
             # As in etcd, this text says that a write may still be applied.
             return StatusError(Code.UNAVAILABLE, "etcdserver: request timed out")

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 import pytest
 
+from mosaik.errors import Offline
 from mosaik.etcd import leases, store
 from mosaik.etcd.call import CALL_BYTES
-from mosaik.machines.key_value import Renew
+from mosaik.etcd.status import status_of
+from mosaik.machines.key_value import Get, Renew
 from tests.etcd.support import (
+    Failed,
     GrpcClient,
     Stream,
+    connect,
+    etcd_address,
     server_of,
+    with_front,
 )
 from tests.groups.lagging import hold_applying
-from tests.support.members import Member
+from tests.support.members import Member, Members
 from tests.support.probes import requests_of
 from tests.waiting import until
 
@@ -81,3 +88,18 @@ async def test_renewal_of_the_application_passes_those_of_the_etcd_port(
     index = await renewal
     await until(lambda: not requests.commands_pending)
     assert member.group.log_position.index - index > ROOM // 2
+
+
+async def test_write_beyond_the_account_of_the_port_gets_too_many_requests_and_is_not_applied(
+    members: Members,
+) -> None:
+    member = await members.start(with_front(), consensus={"max_pending_bytes": 1 << 20})
+    async with connect(etcd_address(member)) as client:
+        with hold_applying(member):
+            first = asyncio.create_task(client.call("Put", key=b"a", value=bytes(1 << 19)))
+            await until(lambda: requests_of(member.group).commands_pending)
+            with pytest.raises(Failed, match=r"^8 etcdserver: too many requests$"):
+                await client.call("Put", key=b"b", value=bytes(1 << 19))
+        await first
+    assert await member.group.query(Get("b")) is None
+    assert status_of(Offline("no leader is known")).text == "etcdserver: request timed out"

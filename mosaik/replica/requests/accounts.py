@@ -25,6 +25,10 @@ _REMOTE_COMMAND_BYTES: Final = 400
 _REMOTE_RATIO: Final = 2.5
 
 
+class EtcdOverloaded(Offline):
+    """The account of the etcd port is full. Only the port sees this error, and reports it as etcd does."""
+
+
 class Accounts:
     """Decides whether there is memory for another command. ``limit`` is in bytes, for each account."""
 
@@ -44,7 +48,8 @@ class Accounts:
         """
         memory = _REMOTE_RATIO * account.size + _REMOTE_COMMAND_BYTES * account.count
         if memory >= (self.limit if is_waiting or size > SMALL_CALL else 2 * self.limit):
-            raise Offline(
+            error = EtcdOverloaded if account is self.etcd else Offline
+            raise error(
                 f"not applied: the member is overloaded. {account.count} commands of clients are waiting "
                 f"there, and max_pending_bytes is {self.limit / 2**20:g} MiB. Retrying is safe"
             )
