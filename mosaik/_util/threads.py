@@ -10,6 +10,7 @@ Python's own pool has three faults for a library:
 
 import _thread
 import atexit
+import sys
 import threading
 import time
 from collections import deque
@@ -29,6 +30,8 @@ _EXIT_WAIT: Final = 10.0
 #: Seconds that the exit waits for task functions. They have had their grace period, and their results are
 #: no longer used.
 TASK_EXIT_WAIT: Final = 1.0
+#: Seconds that the exit waits for a native thread that is waking an event loop.
+_WAKEUP_WAIT: Final = 2.0
 #: For each thread of all pools, the event of its end, and how long the exit waits for that.
 _threads: Final[dict[Latch, float]] = {}
 
@@ -116,6 +119,30 @@ def _wait_at_exit() -> None:
     began = time.monotonic()
     for ended, seconds in _threads.copy().items():
         ended.block(max(0.0, began + seconds - time.monotonic()))
+    if "obstore" in sys.modules:
+        _wait_for_wakeups()
+
+
+def _wait_for_wakeups() -> None:
+    """Wait until no thread of an extension module is in the middle of waking an event loop.
+
+    obstore completes a call from a thread of its own, with ``call_soon_threadsafe``. That releases the GIL
+    after it has queued the result, so the program can finish first. Python then ends the thread when it asks
+    for the GIL again, which aborts the process if the thread's stack has frames of Rust.
+    """
+    deadline = time.monotonic() + _WAKEUP_WAIT
+    while _is_waking_a_loop() and time.monotonic() < deadline:
+        unpatched(time, "sleep")(0.001)
+
+
+def _is_waking_a_loop() -> bool:
+    for frame in sys._current_frames().values():  # pyright: ignore[reportPrivateUsage]
+        outermost = frame
+        while outermost.f_back is not None:
+            outermost = outermost.f_back
+        if outermost.f_code.co_name == "call_soon_threadsafe":
+            return True
+    return False
 
 
 in_forked_child(_threads.clear)
