@@ -111,6 +111,7 @@ def drill(
                     "index": proof.reached.index,
                     "time": format_time(proof.reached.time),
                     "seconds": round(seconds, 3),
+                    **({} if proof.is_end_verified else {"end_verified": False}),
                 }
             )
             if not as_json:
@@ -124,6 +125,7 @@ class _Proof(NamedTuple):
     group: bytes
     cluster_id: bytes
     reached: Moment
+    is_end_verified: bool
 
 
 def _find_clusters(source: str, config: Config, machine: str | None) -> list[str]:
@@ -156,14 +158,15 @@ def _prove(
 ) -> _Proof:
     """Restore the configured group into a temporary directory, and start it there.
 
-    Return its group id, its cluster id, and the index and time of the last restored entry.
+    Return its group id, its cluster id, the index and time of the last restored entry, and whether the
+    backup is known to end there.
     """
     with TemporaryDirectory(prefix="mosaik-drill-") as directory, _without_node_logs():
         isolated = _isolate(config, Path(directory), machine)
         identity, instance = _load(isolated, config.group.machine, machine)
-        cluster_id, reached = _restore(source, isolated, identity, point, clusters)
+        proof = _restore(source, isolated, identity, point, clusters)
         asyncio.run(_start(isolated, identity, instance))
-    return _Proof(identity.group_id, cluster_id, reached)
+    return proof
 
 
 def _isolate(config: Config, directory: Path, machine: str | None) -> Config:
@@ -222,11 +225,8 @@ def _require_harmless(machine: type[Any], configured: str | None, named: str | N
 
 def _restore(
     source: str, config: Config, group: GroupConfig, until: Point | None, clusters: tuple[str, ...]
-) -> tuple[bytes, Moment]:
-    """Restore one group into the data directory of the drill's node.
-
-    Return the cluster id in the backup, and the index and time of the last restored entry.
-    """
+) -> _Proof:
+    """Restore one group into the data directory of the drill's node."""
     with plan_restore(
         [source],
         new_cluster=True,
@@ -246,7 +246,8 @@ def _restore(
             allow_group_access=config.network.allow_group_access,
             progress=progress_bar,
         )
-    return log.header.hard_state.cluster_id, plan.points[log.group]
+    cluster_id = log.header.hard_state.cluster_id
+    return _Proof(group.group_id, cluster_id, plan.points[log.group], plan.is_end_verified)
 
 
 async def _start(config: Config, group: GroupConfig, machine: StateMachine[Any, Any, Any]) -> None:

@@ -22,6 +22,7 @@ from mosaik import EncryptionKey, GroupKey, Machine, Network, TaskRun, command, 
 from mosaik.cli import drill, main
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId
+from mosaik.services.backup.bucket.end_marker import END_MARKER
 from tests.planting import Bug, bug, edits, replaces
 from tests.services.backup.bucket.short import end_listings_early
 
@@ -155,6 +156,20 @@ def test_drill_fails_if_the_listing_ends_early(
     for options in ([], ["--until", "1"]):
         assert main(["drill", *options]) == 1
         assert "ends early" in capsys.readouterr().err
+
+
+def test_json_says_if_the_end_of_the_backup_is_unverified(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def drilled() -> dict[str, object]:
+        assert main(["drill", "--json"]) == 0
+        (group,) = json.loads(capsys.readouterr().out)["groups"]
+        return dict(group)
+
+    run_production("Shop", Shop.order())
+    assert "end_verified" not in drilled()
+    Path("bucket", END_MARKER).unlink()
+    assert drilled().get("end_verified") is False
 
 
 def _keep_backup(config: Any, directory: Path, machine: str | None) -> Any:
