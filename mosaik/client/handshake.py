@@ -188,7 +188,7 @@ async def shake_hands(
     """Do the handshake on an open link, and return the member's acceptance or raise its refusal."""
     answer = await _exchange_proofs(link, address, credentials, entry, answers, is_direct=is_direct)
     if isinstance(answer, Refusal):
-        raise _refusal_error(address, answer, credentials.secret)
+        raise _refusal_error(address, answer, credentials)
     # A direct link leads to the same peer, and ends with the main one.
     if credentials.validators and not is_direct:
         _follow_tickets(link, address, answer, credentials.validators)
@@ -272,14 +272,21 @@ async def _receive_answer(
         raise DialError(f"{address} closed the connection: {error.reason}") from error
 
 
-def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikError:
+def ticket_remedy(credentials: Credentials) -> str:
+    """Return what to do about a member's refusal of the client's tickets."""
+    remedy = f"Present a ticket for the peer {credentials.secret.peer}"
+    # The reader of a ticket file has this attribute. The member cannot know what was never sent.
+    if withheld := getattr(credentials.tickets, "withheld", ""):
+        return f"{withheld}. {remedy}"
+    return f"{remedy}; the member's log has the details"
+
+
+def _refusal_error(address: str, refusal: Refusal, credentials: Credentials) -> MosaikError:
     message = f"{address} refused the client: {refusal.reason}"
     if refusal.cause is RefusalCause.MACHINE:
         return GroupMismatch(message)
     if refusal.cause is RefusalCause.TICKET:
-        return InvalidTicket(
-            f"{message}. Present a ticket for the peer {secret.peer}; the member's log has the details"
-        )
+        return InvalidTicket(f"{message}. {ticket_remedy(credentials)}")
     if refusal.cause is not RefusalCause.UNAVAILABLE:
         return PermissionDenied(message, refusal.cause.name.lower())
     return MemberUnavailable(message, refusal)

@@ -13,7 +13,7 @@ import pytest
 from mosaik import GroupKey
 from mosaik.client import handshake
 from mosaik.client.settings import _TicketReader
-from mosaik.errors import DialError, WrongKey
+from mosaik.errors import DialError, InvalidTicket, WrongKey
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.services.server import acceptor
@@ -147,6 +147,25 @@ def test_malformed_content_of_the_file_is_neither_sent_nor_quoted(
         (tmp_path / "ticket").write_bytes(content)
         assert _TicketReader(str(tmp_path / "ticket"), subject)() == []
     assert "hunter2" not in caplog.text
+
+
+async def test_refusal_says_why_the_client_has_withheld_its_ticket(
+    members: Members, tmp_path: Path
+) -> None:
+    member, path = await start_guarded(members), tmp_path / "ticket"
+    options = OWN | {"tickets": _TicketReader(str(path), IDENTITY.peer.hex())}
+    expired = TICKETS.build(IDENTITY.peer, now=5000).data
+    for content, reason in (
+        (b"hunter2", "ticket was not sent: it is no well-formed ticket"),
+        (expired, "the member's log has the details"),
+    ):
+        path.write_bytes(content)
+        with pytest.raises(InvalidTicket, match=reason):
+            async with member.client(Counter(), **options):
+                pass
+        with pytest.raises(InvalidTicket, match=reason):
+            async with member.operator(**options) as operator:
+                await operator.status()
 
 
 def test_planted_bug_that_sends_any_content_is_detected(

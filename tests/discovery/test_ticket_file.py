@@ -181,6 +181,15 @@ async def test_own_token_that_is_rejected_is_published_so_that_peers_say_why(
     assert holder.discovery.me().tickets == (rejected,)
 
 
+async def test_subject_in_upper_case_is_named_as_the_reason(holder: Holder) -> None:
+    holder.path.write_bytes(forged(ES, payload=claims(sub=holder.peer.hex().upper())))
+    (problem,) = holder.file.load(str(holder.path))
+    assert "must be in lower case" in problem
+    read = _TicketReader(str(holder.path), holder.peer.hex())
+    assert read() == []
+    assert "must be in lower case" in read.withheld
+
+
 async def test_client_withholds_foreign_content(holder: Holder) -> None:
     read = _TicketReader(str(holder.path), holder.peer.hex())
     for content in (holder.first.data, TICKETS.build(OTHER).data, b"hunter2"):
