@@ -175,7 +175,8 @@ def format_members(report: GroupReport) -> list[str]:
         (
             member.peer[:10],
             "leader" if member.is_leader else member.role,
-            ("up" if member.bonded else "unreachable") + (", volatile" if member.volatile else ""),
+            ("other cluster" if member.is_foreign else "up" if member.bonded else "unreachable")
+            + (", volatile" if member.volatile else ""),
             printable(member.addresses[0]) if member.addresses else "-",
             printable(member.version or "-"),
             member.machine_version or "-",

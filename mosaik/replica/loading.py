@@ -13,6 +13,14 @@ Code that cannot read the state, for example because it has renamed an attribute
 member with such code stops when it catches up. At the hint it only keeps waiting, because later entries may
 make the state fit.
 
+A sole voter is its own quorum, and soon knows more than a hint after a crash. It uses the hint only if its
+disk is full, because it then cannot commit the entry with which it would catch up.
+
+The remembered state is withheld while the member knows that the group runs as another cluster
+(`mosaik.consensus.membership.stranded`). The hint is kept, because that cluster may be the mistaken one. A
+member that has caught up since its start goes on answering, because weak queries may be the only way to save
+a state that is in memory.
+
 The hint is kept in the store's watermark, and is written whenever that is. Only a loaded member sets it.
 Otherwise a new member that restarts while it catches up would answer from the start of the log. A release
 that does not know the hint erases it with its first write, so no old hint outlasts a rollback of mosaik.
@@ -61,14 +69,30 @@ class Loading:
         self._has_caught_up = False
         #: The index of the last hint that was read or set.
         self._remembered = 0
+        #: The index of a sole voter's hint, until it is needed.
+        self._reserved_index = 0
+        #: The id of the cluster because of which the remembered state is withheld, or empty.
+        self._replaced_by = b""
         self.hinted_index = 0
         self.timer: asyncio.TimerHandle | None = None
 
     def attach(self, opened: OpenedLog) -> None:
         self._opened = None if opened.volatile else opened
-        self.hinted_index = self._remembered = opened.hint.index
-        if self.hinted_index:
-            self._port.publisher.on_committed(self.hinted_index)
+        self._remembered = opened.hint.index
+        configurations = opened.recovered.configurations
+        voters = configurations[-1][1].voters if configurations else ()
+        if [each.peer for each in voters] == [opened.recovered.peer]:
+            self._reserved_index = opened.hint.index
+        else:
+            self._use_hint(opened.hint.index)
+
+    def on_disk_full(self) -> None:
+        if self._reserved_index and self._applier.applied < self._loaded_from:
+            self._use_hint(self._reserved_index)
+
+    def _use_hint(self, index: int) -> None:
+        self.hinted_index, self._reserved_index = index, 0
+        self._port.publisher.on_committed(index)
 
     def replay(self, limit: int) -> None:
         """Apply the log up to ``limit``, and let queries run if that has reached the hint."""
@@ -85,7 +109,7 @@ class Loading:
     def detach(self) -> None:
         """Update the hint a last time. Call this while the port still has the core."""
         self._remember()
-        self._opened, self.hinted_index = None, 0
+        self._opened, self.hinted_index, self._reserved_index = None, 0, 0
 
     def follow(self, view: View) -> None:
         """React to a step of the core that was not routine."""
@@ -96,21 +120,39 @@ class Loading:
             self._load_until(min(self._loaded_from, view.catch_up_index))
         elif view.quarantined and not self._has_caught_up:
             self.forget()  # The hint was rolled back with the store.
+        if self._replaced_by or not self._has_caught_up:
+            self._follow_other_cluster()
         # The entry may be applied already, as after a reopen.
         if view.applicable_index > self._remembered:
             self.on_commit()
 
+    def _follow_other_cluster(self) -> None:
+        core, other = self._port.core, self._replaced_by
+        if core is None or self._has_caught_up:
+            other = b""
+        elif other not in core.foreign_members().values():
+            # Only then, because an election in the other cluster must not bring the old state back.
+            other = core.stranded_by()
+        if other != self._replaced_by:
+            self._replaced_by = other
+            self._publish()
+
     def forget(self) -> None:
         """Make queries wait as on a new member, because what it knew to be committed no longer counts."""
         self._has_caught_up = False
-        self.hinted_index = self._remembered = 0
+        self.hinted_index = self._reserved_index = self._remembered = 0
         self._load_until(inf)
 
     def _load_until(self, index: float) -> None:
         if index != self._loaded_from:
             self._loaded_from = index
-            self._port.publisher.load_until(index)
-            self._requests.load_until(index)
+            self._publish()
+
+    def _publish(self) -> None:
+        is_stranded = bool(self._replaced_by)
+        index = inf if is_stranded else self._loaded_from
+        self._port.publisher.load_until(index, is_stranded=is_stranded)
+        self._requests.load_until(index, is_stranded=is_stranded)
 
     def on_commit(self) -> None:
         """Update the hint soon. A timer does it, so that not every command pays for it."""

@@ -70,6 +70,7 @@ class GroupState:
         leading_term: The term that this node leads, once it has been online in it; otherwise 0.
         online: True if a leader is known and this node has caught up; see `When.online`.
         loaded: True if weak queries may see the state; see `mosaik.replica.loading`.
+        stranded: True while the state does not count as loaded because the group runs as another cluster.
         voter: True if this node is a voter in the committed configuration.
         first_online_at: The loop time at which this node first came online.
         has_been_ready: True once this node has been online without waiting for a vote.
@@ -94,6 +95,7 @@ class GroupState:
         self.leading_term: Watch[int] = Watch(0)
         self.online: Watch[bool] = Watch(value=False)
         self.loaded: Watch[bool] = Watch(value=False)
+        self.stranded: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
         self.first_online_at = inf
         self.has_been_ready = False
@@ -127,6 +129,7 @@ class GroupState:
         self.leading_term.end(error)
         self.online.end(error)
         self.loaded.end(error)
+        self.stranded.end(error)
         self.voter.end(error)
         self.applied.end(error)
         self.log.end(error)
@@ -262,9 +265,10 @@ class StatePublisher:
         """Raise the commit index to ``index``, which is known to be committed before the core learns that."""
         self._state.commit_index = max(self._state.commit_index, index)
 
-    def load_until(self, index: float) -> None:
+    def load_until(self, index: float, *, is_stranded: bool) -> None:
         """Report the state as loaded whenever it has reached ``index``."""
         self._loaded_from = index
+        self._state.stranded.set(is_stranded)
         self._state.loaded.set(self._state.applied.value >= index)
 
     def on_applied(self, index: int, machine_version: int) -> None:

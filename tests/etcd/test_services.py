@@ -6,6 +6,7 @@ import asyncio
 import gc
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from tests.etcd.support import (
 )
 from tests.groups.lagging import hold_applying
 from tests.planting import edits
+from tests.services.status.reports import codes, report_with
 from tests.support.members import Member, Members
 from tests.support.probes import driver_of, requests_of, view_of
 from tests.waiting import until
@@ -55,6 +57,34 @@ async def test_restarted_member_serves_serializable_reads_without_a_quorum(
         reply = await client.call("Range", key=b"a", serializable=True)
     assert reply.kvs[0].value == b"kept"
     assert reply.header.cluster_id == written.header.cluster_id
+
+
+@pytest.mark.slow
+async def test_stranded_member_refuses_serializable_reads_until_the_other_cluster_is_gone(
+    members: Members,
+) -> None:
+    await form_voters(members, 3, with_front())
+    first, second, absent = await members.leader_first()
+    await absent.group.execute(Put("a", b"old"))
+    await absent.stop()
+    await first.group.remove(absent.peer)
+    await second.group.leave()
+    await first.group.leave(end_cluster=True)
+    await second.stop()
+    members.voters = 1
+    await first.restart(with_front())  # It is meant to be the only voter.
+    await absent.open()
+    await report_with(absent.join(), lambda each: "stranded" in codes(each))
+    async with connect(etcd_address(absent)) as client:
+        with pytest.raises(Failed, match="now runs as another cluster"):
+            await client.call("Range", key=b"a", serializable=True)
+        await first.stop()
+        async with asyncio.timeout(20):
+            while True:
+                with suppress(Failed):
+                    reply = await client.call("Range", key=b"a", serializable=True)
+                    break
+    assert reply.kvs[0].value == b"old"
 
 
 async def test_port_stops_serving_while_the_state_does_not_count_as_loaded(

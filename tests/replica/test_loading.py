@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from math import inf
 from pathlib import Path
 from typing import Any, Final
@@ -24,16 +24,19 @@ from mosaik.errors import (
     GroupTerminated,
     QueryOffline,
     SnapshotUnavailable,
+    StorageFull,
     VersionNotInForce,
 )
 from mosaik.machines import Counter
 from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.hard_state import CommitHint, LogId, SnapshotMetadata, SnapshotRef
+from mosaik.replica.loading import Loading
 from mosaik.replica.log import repair_fetch
-from mosaik.replica.log.open import usable_hint
+from mosaik.replica.log.open import OpenedLog, usable_hint
 from mosaik.replica.requests.reads import ReadQueue
 from mosaik.storage.framework.format import watermark
 from mosaik.storage.framework.format.watermark import Watermark
+from mosaik.storage.framework.store import EngineStore
 from tests.groups.upgrades.member_calls import run
 from tests.groups.upgrades.releases import method, release
 from tests.groups.upgrades.support import V1, V2, Add, Cents, Total
@@ -165,6 +168,28 @@ async def test_sole_voter_does_not_answer_from_an_old_hint(members: Members) -> 
     put_hint(member, old)
     await rejoin(member)
     assert await member.group.query(VALUE, Consistency.WEAK) == 100
+
+
+async def test_sole_voter_that_restarts_on_a_full_disk_answers_from_its_hint(
+    members: Members,
+) -> None:
+    member = await members.start()
+    await member.group.execute_many([ONE] * 100)
+    await member.stop()
+    await rejoin(member)
+    attach = Loading.attach
+    with ExitStack() as full_disk:
+
+        def fill_disk(loading: Loading, opened: OpenedLog) -> None:
+            full = StorageFull("planted by the test")
+            full_disk.enter_context(patch.object(EngineStore, "commit", side_effect=full))
+            attach(loading, opened)
+
+        with patch.object(Loading, "attach", fill_disk):
+            assert await weak_value(member) == 100
+        assert replica_of(member.group).state.write_blocker == "disk_full"
+    await member.group.when().online()
+    assert (await member.group.execute(ONE)).result == 101
 
 
 async def test_snapshot_of_a_remembered_state_fails_without_a_leader(members: Members) -> None:
@@ -474,6 +499,20 @@ async def test_weak_query_of_a_client_fails_on_a_member_without_a_state(members:
     async with member.client(Counter()) as client:
         with pytest.raises(QueryOffline):
             await client.query(VALUE, Consistency.WEAK, timeout=1)
+
+
+async def test_client_without_a_quorum_moves_to_the_member_that_has_loaded_its_state(
+    members: Members,
+) -> None:
+    loaded, empty, _ = await count_to_100(members, ON_NETWORK)
+    await members.stop()
+    await asyncio.to_thread(_reset, empty)
+    for each in (loaded, empty):
+        await rejoin(each)
+    assert await weak_value(loaded) == 100
+    await until(lambda: view_of(empty.group))
+    async with empty.client(Counter(), bootstrap=[*empty.addresses, *loaded.addresses]) as client:
+        assert await client.query(VALUE, Consistency.WEAK) == 100
 
 
 async def test_replay_by_newer_code_shows_the_version_in_force(members: Members) -> None:

@@ -51,7 +51,7 @@ export function groupLinkView({ group, machine, name, role, severity }, selected
 
 export function figuresView(group) {
   const voters = group.members.filter((member) => member.role === "voter");
-  const connected = voters.filter((member) => member.bonded).length;
+  const connected = voters.filter((member) => member.bonded && !member.is_foreign).length;
   const quorum = Math.floor(voters.length / 2) + 1;
   const votersTone = connected < quorum ? "critical" : connected < voters.length && "warning";
   const leader = group.leader && html("span", { class: "id", title: group.leader }, shortId(group.leader));
@@ -111,6 +111,7 @@ export function membersView(group) {
 }
 
 function stateOf(member, group) {
+  if (member.is_foreign) return ["Other cluster", "critical"];
   if (!member.bonded) return ["Unreachable", "critical"];
   const problem = group.problems.find((each) => each.peer === member.peer);
   if (!problem) return ["Connected", "ok"];

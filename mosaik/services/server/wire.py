@@ -137,6 +137,10 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
             ``problem``, because the member still takes commands. mosaik 0.14 neither sends nor reads this.
         usage_flags: The flags that say which new defaults of fields and arguments are in use; see
             `mosaik.replica.apply.versions.defaults`. mosaik 0.14 neither sends nor reads this.
+        is_loaded: The member answers weak queries, even if it has a ``problem``. It is None from mosaik
+            0.15, which neither sends nor reads this, and which also answers from a state that is not loaded.
+        is_stranded: The member withholds its state, because the group runs as another cluster. mosaik 0.15
+            neither sends nor reads this.
     """
 
     leader: PeerId | None
@@ -148,6 +152,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     is_lost: bool = False
     is_behind: bool = False
     usage_flags: tuple[str, ...] = ()
+    is_loaded: bool | None = None
+    is_stranded: bool = False
 
 
 class Declared(msgspec.Struct, frozen=True, array_like=True):

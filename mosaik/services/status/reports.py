@@ -62,6 +62,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         log_bytes: The member's `LogReport.size`, or None if unknown. Provisional.
         unconnected: The peer ids, in hex, of the voters to which it has no connection, even if only for a
             moment. Empty if it has not said. Provisional.
+        is_foreign: True if its node now holds the log of another cluster, so that it does not count for
+            this one. Provisional.
     """
 
     peer: str
@@ -84,6 +86,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     backend: str | None = None
     log_bytes: int | None = None
     unconnected: tuple[str, ...] = ()
+    is_foreign: bool = False
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from mosaik.primitives.membership import Configuration
 from mosaik.replica.bonds.wire import Raft, SnapshotAvailable, StatusReply, StatusRequest
 from mosaik.replica.identity.credential import Claims
 from mosaik.services.server.operator_protocol import OperatorRequest
+from mosaik.services.server.wire import Replies, Welcome
 from mosaik.services.status import GroupReport, Histogram
 from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.framework.format.metadata import LogMetadata
@@ -33,7 +34,8 @@ _WITH_GROUP_SETTINGS = (
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
 APPENDED: dict[type[msgspec.Struct], list[str]] = {
     **{each: [", dropped_voters=0"] for each in _WITH_GROUP_SETTINGS},
-    GroupReport: [", unconnected=[]", f", queue_latency={show(Histogram())}"],
+    **{each: [", is_loaded=None, is_stranded=False"] for each in (Replies, Welcome)},
+    GroupReport: [", unconnected=[], is_foreign=False", f", queue_latency={show(Histogram())}"],
     Claims: [],  # Nothing is appended, but a new role has taken the place of another in the samples.
     OperatorRequest: [", known_notices=[]"],
     StatusReply: [", unconnected=[]"],

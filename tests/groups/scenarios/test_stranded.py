@@ -7,19 +7,27 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from mosaik import Consistency
 from mosaik.cli.cluster.status import _find_obstacle
+from mosaik.cli.output import format_members
 from mosaik.consensus.membership import stranded
-from mosaik.errors import OutcomeUnknown
+from mosaik.errors import DialError, OutcomeUnknown, QueryOffline
 from mosaik.machines import Counter
 from tests.planting import Change, edits
 from tests.services.status.reports import codes, report_with
 from tests.support.fakes import fast
-from tests.support.members import DISKLESS, Member, Members
+from tests.support.members import DISKLESS, Member, Members, Settings
+from tests.support.probes import replica_of
+from tests.waiting import until
+
+ON_NETWORK = Settings(network={}, memory_links=True)
 
 
 async def strand_one(members: Members, *, founders: int, is_written: bool = True) -> Member:
     """Return a third voter that was down while so many of the others created the group again."""
-    first, second, absent = await members.form(3, consensus={"election_timeout": 1.0})
+    first, second, absent = await members.form(
+        3, consensus={"election_timeout": 1.0, "query_timeout": 1.0}
+    )
     await absent.group.execute(Counter.Increment(100))
     await absent.stop()
     await first.group.remove(absent.peer)
@@ -29,8 +37,15 @@ async def strand_one(members: Members, *, founders: int, is_written: bool = True
     await asyncio.gather(*(each.start() for each in (first, second)[:founders]))
     if is_written:
         await first.group.execute(Counter.Increment(1))
+    await absent.open()
     absent.join()
+    await report_with(absent.group, lambda each: "stranded" in codes(each))
     return absent
+
+
+async def weak_value(member: Member) -> int:
+    value: int = await member.group.query(Counter.Value(), Consistency.WEAK)
+    return value
 
 
 @pytest.mark.parametrize("is_written", [False, True])
@@ -55,6 +70,45 @@ async def test_stranded_member_is_reported_on_both_sides_and_leaves(
     assert await absent.group.query(Counter.Value()) == int(is_written)
     for member in members:
         await report_with(member.group, lambda each: not {*codes(each)} - {"ephemeral_store"})
+
+
+async def test_stranded_member_withholds_its_state_until_the_other_cluster_is_gone(
+    members: Members,
+) -> None:
+    absent = await strand_one(members, founders=2)
+    first, second = (each for each in members if each is not absent)
+    with pytest.raises(QueryOffline, match="now runs as another cluster"):
+        await weak_value(absent)
+    await first.stop()  # The other cluster loses its leader, but it is still there.
+    await report_with(absent.group, lambda each: "stranded" not in codes(each))
+    with pytest.raises(QueryOffline, match="now runs as another cluster"):
+        await weak_value(absent)
+    await second.stop()
+    await until(lambda: replica_of(absent.group).state.loaded.value)
+    assert await weak_value(absent) == 100
+
+
+async def test_new_client_passes_over_a_stranded_member(members: Members) -> None:
+    members.defaults.update(ON_NETWORK)
+    absent = await strand_one(members, founders=2)
+    others = [each.addresses[0] for each in members if each is not absent]
+    async with absent.client(Counter(), bootstrap=[*absent.addresses, *others]) as client:
+        assert await client.query(Counter.Value(), Consistency.WEAK) == 1
+        assert (await client.execute(Counter.Increment(1))).result == 2
+    with pytest.raises(DialError, match="now runs as another cluster"):
+        async with absent.client(Counter(), timeout=1):
+            pass
+
+
+async def test_status_of_a_stranded_member_does_not_call_the_foreign_voters_up(
+    members: Members,
+) -> None:
+    absent = await strand_one(members, founders=2)
+    await report_with(absent.group, lambda each: all(it.bonded for it in each.members))
+    report = await report_with(absent.group, lambda each: "1 of 3" in str(each.problems))
+    lines = format_members(report)[1:]
+    assert [" up " in each for each in lines] == [it.peer == report.peer for it in report.members]
+    assert sum("other cluster" in each for each in lines) == 2
 
 
 async def test_stranded_member_keeps_what_may_be_the_only_copy_without_end_cluster(

@@ -164,8 +164,8 @@ def forwarded_command_is_resent_after_disconnect(patch: pytest.MonkeyPatch) -> N
 def weak_read_does_not_wait_for_the_replay(patch: pytest.MonkeyPatch) -> None:
     """A member answers as soon as it knows how far its log is committed."""
 
-    def load_until(reads: ReadQueue, index: float) -> None:
-        original(reads, index if index == inf else 0)
+    def load_until(reads: ReadQueue, index: float, *, is_stranded: bool) -> None:
+        original(reads, index if index == inf else 0, is_stranded=is_stranded)
 
     original = ReadQueue.load_until
     patch.setattr(ReadQueue, "load_until", load_until)

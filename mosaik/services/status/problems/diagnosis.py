@@ -106,13 +106,12 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         yield problem("not_bootstrapped", progress=progress)
         return
     voters = [member for member in report.members if member.role == "voter"]
-    foreign = core.foreign_members() if (core := running.port.core) is not None else {}
     available = [
         voter
         for voter in voters
         if voter.bonded
-        and (peer := bytes.fromhex(voter.peer)) not in foreign
-        and not is_disabled(running, view, peer)
+        and not voter.is_foreign
+        and not is_disabled(running, view, bytes.fromhex(voter.peer))
     ]
     needed = len(voters) // 2 + 1
     counts = {"available": len(available), "voters": len(voters), "needed": needed}
