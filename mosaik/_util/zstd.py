@@ -5,17 +5,18 @@ import sys
 from mosaik.errors import CodecError
 
 if sys.version_info >= (3, 14):
-    from compression import zstd
+    from compression import zstd as zstd  # noqa: PLC0414 - the tests use it
 else:
-    from backports import zstd
-
-__all__ = ["compress", "decompress", "zstd"]
+    from backports import zstd as zstd  # noqa: PLC0414 - the tests use it
 
 
 def compress(plain: bytes, *, with_checksum: bool = False) -> bytes:
     """Return one frame that states its uncompressed size. Speed matters more than size, so the level is 1."""
     parameter = zstd.CompressionParameter
-    options = {parameter.compression_level: 1, parameter.checksum_flag: int(with_checksum)}
+    options: dict[int, int] = {
+        parameter.compression_level: 1,
+        parameter.checksum_flag: int(with_checksum),
+    }
     return zstd.compress(plain, options=options)
 
 

@@ -171,7 +171,7 @@ def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger
     async def connect(address: str, _: set[PeerId]) -> Any:
         dialled_at.setdefault(address, asyncio.get_running_loop().time())
         await asyncio.sleep(3 if address == "silent" else 1)
-        return Mock(status=Mock(cluster=b""))
+        return Mock(status=Mock(cluster=b"", is_stranded=False))
 
     async def find(_: AnyClient) -> None:
         search = MemberSearch(connect, ["slow"], stagger)
@@ -198,7 +198,7 @@ def test_clients_in_the_queue_of_an_address_dial_the_next_only_if_it_is_silent(
         dialled.append(address)
         is_silent = address == "first" and dialled.count(address) > answers
         await asyncio.sleep(600 if is_silent else duration)
-        return Mock(), Mock(election_timeout=1.0, status=Mock(cluster=b""))
+        return Mock(), Mock(election_timeout=1.0, status=Mock(cluster=b"", is_stranded=False))
 
     async def rush(_: AnyClient) -> None:
         dispatchers = [Mock(connection=None) for _ in range(48)]

@@ -61,6 +61,12 @@ class ScriptedCore:
     def can_wait(self, inputs: Sequence[Input]) -> bool:
         return self.lets_inputs_wait
 
+    def foreign_members(self) -> dict[bytes, bytes]:
+        return {}
+
+    def stranded_by(self) -> bytes:
+        return b""
+
     def step(self, inputs: Sequence[Input], now: float, wall_ms: int, lease_now: float) -> Effects:
         effects = Effects(deadline=now + 3600)
         if self.then is not None:

@@ -256,7 +256,8 @@ async def test_collection_refuses_local_reads(members: Members) -> None:
     for _ in range(3):
         await members.add(DURABLE)
     odd, healthy, _ = handles = [
-        Dict.writer(each.network, "d", str, int, key=KEY, consensus=CONFIG) for each in members
+        Dict.writer(each.network, "d", str, int, key=KEY, consensus=CONFIG, storage="memory")
+        for each in members
     ]
     await odd.when().online()
     await odd.insert("a", 1)

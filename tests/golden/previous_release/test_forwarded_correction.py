@@ -17,7 +17,7 @@ from mosaik.primitives.pack import Pack
 from mosaik.services.server.wire import Kind, Outcome
 from mosaik.testing import Cluster
 from tests.client.raw_links import ask
-from tests.golden.previous_release import test_mixed_group as mixed
+from tests.golden.previous_release import mixed_group as mixed
 from tests.golden.previous_release.machines import Ledger
 from tests.platforms import needs_posix
 

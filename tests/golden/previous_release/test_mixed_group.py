@@ -4,8 +4,7 @@ import asyncio
 import json
 import subprocess
 import sys
-from collections.abc import Iterable
-from contextlib import AsyncExitStack, chdir, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
@@ -13,13 +12,12 @@ import pytest
 
 from bench.commits import wrapper_of
 from bench.report import ROOT
-from mosaik import Operator
 from mosaik.cli import main
-from mosaik.errors import GroupError
 from mosaik.testing import Cluster, ClusterNode
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import log_of
 from tests.golden.previous_release.machines import Ledger, read_tokens
+from tests.golden.previous_release.mixed_group import lead, operator_of, start
 from tests.platforms import needs_posix
 from tests.waiting import until
 
@@ -29,28 +27,6 @@ pytestmark = [
     pytest.mark.timeout(900),
     needs_posix("env"),
 ]
-
-
-async def start(releases: Iterable[tuple[ClusterNode, Path]]) -> None:
-    nodes: list[ClusterNode] = []
-    for node, release in releases:
-        with chdir(release):
-            await node.start(timeout=TIMEOUT)
-        nodes.append(node)
-    for node in nodes:
-        await node.wait_online(timeout=TIMEOUT)
-
-
-def operator_of(cluster: Cluster) -> Operator:
-    return Operator(cluster.network, bootstrap=cluster.addresses, key=cluster.key, timeout=TIMEOUT)
-
-
-async def lead(cluster: Cluster, node: ClusterNode) -> None:
-    async with asyncio.timeout(TIMEOUT), operator_of(cluster) as operator:
-        while (await operator.status(node.address)).role != "leader":
-            with suppress(GroupError):
-                await operator.transfer_leadership(node.peer)
-            await asyncio.sleep(0.2)
 
 
 async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(

@@ -8,6 +8,7 @@ from mosaik import ConfigError
 from mosaik.config import BackupSection
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.services.backup.shipping import schedule, status
 from mosaik.services.backup.shipping.gaps import Gaps
@@ -143,7 +144,7 @@ async def test_runs_are_merged_and_a_machine_without_snapshots_expires_nothing(
         await remote.shipped(await add(group))
     await remote.shipped(last := await add(group))
     await leave_time(5)
-    assert len(remote.objects) <= 3
+    assert len(remote.objects.keys() - {END_MARKER}) <= 3
     assert await remote.read() == [*range(1, last + 1)]
 
 
