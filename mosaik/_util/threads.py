@@ -127,9 +127,8 @@ def _wait_at_exit() -> None:
 def _wait_for_wakeups() -> None:
     """Wait until no thread of an extension module is in the middle of waking an event loop.
 
-    obstore completes a call from a thread of its own, with ``call_soon_threadsafe``. That releases the GIL
-    after it has queued the result, so the program can finish first. Python then ends the thread when it asks
-    for the GIL again, which aborts the process if the thread's stack has frames of Rust.
+    obstore completes a call from a thread of its own, with ``call_soon_threadsafe``. Without this wait,
+    such a thread of obstore 0.12.1 has aborted the process at its exit.
     """
     deadline = time.monotonic() + _WAKEUP_WAIT
     while _is_waking_a_loop() and time.monotonic() < deadline:
