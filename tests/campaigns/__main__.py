@@ -1,7 +1,8 @@
 """Run workloads on three processes under faults, and print their counters as JSON.
 
 A workload's options follow its name, as in `backups:kills=4,outage=10`. `all` stands for keys, tasks,
-backups, leases, witnesses and mixed-code, in sizes that fit together. backups needs rclone.
+backups, leases, witnesses, mixed-code, corrections and floods, in sizes that fit together.
+backups needs rclone.
 """
 
 import argparse
@@ -20,6 +21,7 @@ from tests.campaigns.workloads.clients.fencing import Fencing
 from tests.campaigns.workloads.clients.watchers import Watchers
 from tests.campaigns.workloads.corrections import Corrections
 from tests.campaigns.workloads.endurance.workload import Endurance
+from tests.campaigns.workloads.floods import Floods
 from tests.campaigns.workloads.keys.workload import Keys
 from tests.campaigns.workloads.kills import Kills
 from tests.campaigns.workloads.leases.workload import Leases
@@ -30,11 +32,14 @@ from tests.campaigns.workloads.witnesses.workload import Witnesses
 from tests.storage.backends.sql.servers import KINDS, start_private_server
 
 _CLASSES: Final[list[type[Workload]]] = [
-    *(Keys, Tasks, Backups, Leases, Witnesses, MixedCode),
+    *(Keys, Tasks, Backups, Leases, Witnesses, MixedCode, Floods),
     *(Kills, Restarts, Endurance, ClientCounter, ClientHistory, Fencing, Watchers, Corrections),
 ]
 _WORKLOADS: Final = {each.name: each for each in _CLASSES}
-_ALL: Final = "mixed-code tasks leases witnesses keys:keys=2000 backups:kills=2,points=5,outage=20"
+_ALL: Final = (
+    "mixed-code tasks leases witnesses corrections floods "
+    "keys:keys=2000 backups:kills=2,points=5,outage=20"
+)
 
 
 def _options_of(name: str) -> dict[str, object]:
