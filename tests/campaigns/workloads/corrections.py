@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
-from mosaik import Machine, command, query
+from mosaik import EncryptionKey, Machine, command, query
 from mosaik.client.corrections import RowEdit
 from mosaik.errors import DialError, Offline, OutcomeUnknown, QueryOffline, Rejected
 from mosaik.testing import assert_replicas_agree
@@ -46,6 +46,9 @@ class Corrections(Workload):
 
     async def open(self, stack: AsyncExitStack) -> None:
         self._client = await stack.enter_async_context(self.group.client())
+        # The workload `backups` encrypts the nodes that it shares.
+        key_file = self.cluster.nodes[0].read_config().storage.encryption_key_file
+        self._key = EncryptionKey.from_file(key_file) if key_file else None
         self._operator = await stack.enter_async_context(self.group.operator())
         for key in range(_ROWS):
             await self._client.execute(Tallies.write(key))
@@ -63,7 +66,9 @@ class Corrections(Workload):
         await self.think(0.05)
         edit = RowEdit("rows", self.rng.randrange(_ROWS), {"corrected": self.rng.getrandbits(30)})
         try:
-            preview = await self._operator.preview_correction([edit], reason="campaign")
+            preview = await self._operator.preview_correction(
+                [edit], reason="campaign", encryption_key=self._key
+            )
             await self._operator.apply_correction(preview)
         except (Rejected, Offline, QueryOffline, DialError, OutcomeUnknown) as error:
             self.counts[type(error).__name__] += 1
