@@ -61,6 +61,8 @@ _SHED_SECONDS: Final = 0.05
 #: The producers of one flood, and the rounds in which each offers a burst.
 _PRODUCERS: Final = (1, 3)
 _ROUNDS: Final = 5
+#: A client sheds only once answers have shown it the cost of a command, so it offers for this much longer.
+_CLIENT_PERSISTENCE: Final = 3
 _BURST: Final = (4, 24)
 #: The fraction of the producers that are clients.
 _CLIENT_RATE: Final = 0.5
@@ -176,7 +178,8 @@ class Floods:
     ) -> None:
         """Start a burst in each round, whether or not the earlier ones have ended."""
         timeout, bursts = self._rng.choice(_TIMEOUTS), list[asyncio.Task[None]]()
-        for _ in range(_ROUNDS):
+        persistence = _CLIENT_PERSISTENCE if isinstance(source.handle, Client) else 1
+        for _ in range(persistence * _ROUNDS):
             bursts.append(asyncio.create_task(burst(source, timeout)))
             await asyncio.sleep(_OFFER_SECONDS / _ROUNDS)
         for each in bursts:
