@@ -67,5 +67,5 @@ def keep_values(error: BaseException) -> None:
     """Copy a rejection's values before an undo changes them. A client would see the same values."""
     if isinstance(error, Rejected):
         copy = detach(error)
-        error.args = copy.args
+        object.__setattr__(error, "args", copy.args)  # It may be a frozen dataclass.
         vars(error).update(vars(copy))

@@ -119,6 +119,32 @@ def test_plain_instance_keeps_no_duplicate_of_a_rejected_command() -> None:
     assert plain.edits == []
 
 
+def test_plain_instance_passes_on_a_frozen_rejection_and_undoes_the_command() -> None:
+    @dataclass(frozen=True)
+    class Refused(Rejected):
+        key: int
+
+    class Refusing(Users, rejections=[Refused]):
+        @command
+        def refuse(self, key: int) -> None:
+            self.users[key] = User("root")
+            raise Refused(key)
+
+        @command
+        def forgive(self) -> int:
+            try:
+                self.refuse(1)
+            except Refused as refused:
+                return refused.key
+            return 0
+
+    plain = Refusing()
+    with pytest.raises(Refused):
+        plain.refuse(1)
+    assert plain.forgive() == MachineHarness(Refusing).execute(Refusing.forgive()) == 1
+    assert plain.users == {0: User("root")}
+
+
 def test_plain_instance_accepts_what_a_group_accepts() -> None:
     plain = Editing()
     assert plain.put_new(["a", "root", "a", "b"]) == {"root": 0, "a": 1, "b": 2}
