@@ -1,6 +1,7 @@
 """The likely mistakes of a first program print one traceback, and keep a cause from the user's own code."""
 
 import socket
+import sys
 import traceback
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
@@ -121,6 +122,17 @@ async def test_wrong_storage_url_has_its_cause_without_frames(
 ) -> None:
     error = await error_of(lambda: members.start(storage=url))
     assert (type(error), type(error.__cause__)) == (GroupTerminated, cause)
+    assert count_tracebacks(error) == 1
+
+
+async def test_missing_extra_gives_one_traceback(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in [it for it in sys.modules if it.startswith("mosaik.storage.backends.lmdb.")]:
+        monkeypatch.delitem(sys.modules, name)
+    monkeypatch.setitem(sys.modules, "lmdb", None)
+    error = await error_of(lambda: members.start(storage="lmdb"))
+    assert "pip install 'mosaik-raft[lmdb]'" in str(error)
     assert count_tracebacks(error) == 1
 
 
