@@ -12,11 +12,12 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import pytest
+from packaging.requirements import Requirement
 
 from mosaik import GroupKey
 from tests.deploy.hosts import DEPLOY, wait_for
@@ -87,6 +88,15 @@ def installation_commands() -> list[str]:
     return block
 
 
+def for_python(version: str, lines: Iterable[str]) -> Generator[str]:
+    """Yield the requirements that apply to this version. pip would evaluate their markers for its own."""
+    python = {"python_version": version.rpartition(".")[0], "python_full_version": version}
+    for each in (Requirement(line) for line in lines if not line.startswith("#")):
+        if each.marker is None or each.marker.evaluate(python):
+            each.marker = None
+            yield str(each)
+
+
 def download_wheels(directory: Path, python_version: str) -> None:
     """Download what the guide's `pip install` needs, and gunicorn and Flask."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -95,9 +105,12 @@ def download_wheels(directory: Path, python_version: str) -> None:
     (extras,) = re.findall(r"\.\[(.+)\]", "\n".join(installation_commands()))
     for extra in extras.split(","):
         requirements += project["project"]["optional-dependencies"][extra]
+    locked = directory.with_name("constraints.txt")
+    pins = (ROOT / "constraints.txt").read_text().splitlines()
+    locked.write_text("\n".join(for_python(python_version, pins)))
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:"]
-    options = ["--python-version", python_version, "--constraint", str(ROOT / "constraints.txt")]
-    download = [*pip, *options, "--dest", str(directory), *requirements]
+    options = ["--python-version", python_version, "--constraint", str(locked)]
+    download = [*pip, *options, "--dest", str(directory), *for_python(python_version, requirements)]
     done = subprocess.run(download, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
 
