@@ -17,14 +17,15 @@ from mosaik.coordination import KV, Lock
 from mosaik.errors import QueryOffline
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
-from mosaik.replica.requests.request import Request
+from mosaik.replica.requests.queue import CommandQueue
+from mosaik.replica.requests.request import APPLICATION, Request
 from mosaik.services.server import connection
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.processes import with_clients
 from tests.support.probes import dispatcher_of
 
 #: Each load takes longer than a TTL of 10 s at these bytes per second.
-CLIENT_RATE, MEMBER_RATE = 50_000, 250_000
+CLIENT_RATE, MEMBER_RATE = 50_000, 125_000
 HUGE = bytes(700_000)
 Load = Callable[[Any], Awaitable[object]]
 
@@ -48,12 +49,12 @@ async def huge_event(target: Any) -> None:
 
 
 async def batch_of_member(target: Any) -> None:
-    await many_writes(target, 60)
+    await many_writes(target, 30)
 
 
 async def calls_of_member(target: Any) -> None:
     put = Put("row", bytes(64 << 10))
-    await asyncio.gather(*(target.execute(put, timeout=60) for _ in range(60)))
+    await asyncio.gather(*(target.execute(put, timeout=60) for _ in range(30)))
 
 
 async def is_held_through(load: Load, target: Any) -> bool:
@@ -107,11 +108,23 @@ def no_limit(*_: object) -> int:
     return 16 << 20
 
 
-NEVER = property(lambda _: False, lambda _self, _value: None)
+def append_to_backlog(
+    queue: CommandQueue, request: Request, append: Any = CommandQueue.append
+) -> None:
+    request.source = APPLICATION
+    append(queue, request)
+
+
 BUGS = {
     "link is not paced": (Window, "limit", no_limit, client_keeps_lock, many_writes),
     "log is not paced": (Window, "limit", no_limit, follower_keeps_lock, batch_of_member),
-    "renewal joins the queue": (Request, "is_urgent", NEVER, follower_keeps_lock, batch_of_member),
+    "renewal joins the queue": (
+        CommandQueue,
+        "append",
+        append_to_backlog,
+        follower_keeps_lock,
+        batch_of_member,
+    ),
 }
 
 
