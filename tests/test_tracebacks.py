@@ -15,6 +15,7 @@ from mosaik import GroupKey, GroupTerminated, Machine, Network, command, query
 from mosaik.collections import Dict
 from mosaik.errors import ConfigError, MosaikError, StorageError
 from mosaik.state_machine.protocol.factory import create_machine
+from mosaik.storage import registry
 from tests.support.fakes import FakeStore
 from tests.support.members import SERVING, Members
 
@@ -131,6 +132,8 @@ async def test_missing_extra_gives_one_traceback(
     for name in [it for it in sys.modules if it.startswith("mosaik.storage.backends.lmdb.")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "lmdb", None)
+    # An earlier test may have put the backend into the cache.
+    monkeypatch.setattr(registry, "_load_plugin", registry._load_plugin.__wrapped__)
     error = await error_of(lambda: members.start(storage="lmdb"))
     assert "pip install 'mosaik-raft[lmdb]'" in str(error)
     assert count_tracebacks(error) == 1

@@ -90,5 +90,7 @@ def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: st
 def test_stores_and_archives_of_the_previous_release_are_unchanged() -> None:
     require_previous()
     paths = "tests/golden/recorded/release-*", "tests/storage/golden/release-*"
-    changed = git("diff", "--name-only", "--diff-filter=a", PREVIOUS, "--", *paths).split()
+    # Git would take this release's new files for renamed ones of a release that is no longer opened.
+    options = "--name-only", "--no-renames", "--diff-filter=a"
+    changed = git("diff", *options, PREVIOUS, "--", *paths).split()
     assert [each for each in changed if not re.search(_UNCONVERTED, each)] == []
