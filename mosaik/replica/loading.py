@@ -60,6 +60,7 @@ class Loading:
 
     def __init__(self, port: CorePort, host: MachineHost, requests: Requests) -> None:
         self._port: Final = port
+        self._host: Final = host
         self._applier: Final = host.applier
         self._activation: Final = host.activation
         self._requests: Final = requests
@@ -98,6 +99,8 @@ class Loading:
         """Apply the log up to ``limit``, and let queries run if that has reached the hint."""
         applier, index = self._applier, self.hinted_index
         if applier.applied < index:
+            # A long replay goes on by itself, and nothing else would call this method when it ends.
+            self._host.awaited_index = index
             applier.advance(limit)
         if applier.applied >= index and not applier.is_suspended:
             self.hinted_index = 0

@@ -156,6 +156,22 @@ async def test_restarted_member_answers_100_without_a_quorum(
     assert member.group.commit_index >= member.group.applied >= committed
 
 
+async def test_replay_in_several_slices_lets_queries_run_without_waiting_for_a_timer(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member, *_ = await count_to_100(members)
+    await members.stop()
+    index = stored_hint(member).entry.index
+    monkeypatch.setattr("mosaik.replica.apply.applier.SLICE", 0.0)
+    await rejoin(member)
+    await member.group.when().committed().reaches(index)
+    for _ in range(10):
+        await asyncio.sleep(0)
+    answer = member.group.query(VALUE, Consistency.WEAK)
+    assert answer.done()
+    assert await answer == 100
+
+
 async def test_sole_voter_does_not_answer_from_an_old_hint(members: Members) -> None:
     member = await members.start()
     await member.group.execute(ONE)
