@@ -21,7 +21,7 @@ def lowest_versions() -> list[str]:
     optional = project["optional-dependencies"].values()
     requirements = chain(project["dependencies"], *optional)
     declared = {each.partition(";")[0] for each in requirements if not each.startswith("mosaik")}
-    assert all(re.fullmatch(r"[\w\[\]-]+>=[\d.]+", each) for each in declared), declared
+    assert all(re.fullmatch(r"[\w.\[\]-]+>=[\d.]+", each) for each in declared), declared
     return sorted(each.replace(">=", "==") for each in declared)
 
 
