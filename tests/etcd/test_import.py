@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+pytest.importorskip("grpc")
+
 from mosaik import GroupKey
 from mosaik.coordination import KV
 from mosaik.errors import Rejected

@@ -47,6 +47,8 @@ def library_modules() -> list[ModuleType]:
         "mosaik.__main__",
         "mosaik.__pyinstaller",
         "mosaik._system",
+        "mosaik.etcd.importer",  # It and its source need grpcio, which free-threaded Python lacks.
+        "mosaik.etcd.source",
         "mosaik.migrations",
         "mosaik.pytest_plugin",
         "mosaik.testing",

@@ -15,7 +15,6 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-import duckdb
 import pytest
 
 from mosaik import Client, Operator
@@ -136,7 +135,7 @@ async def test_no_write_fails_and_each_row_is_handled_once(tmp_path: Path, kills
 
     actors = {id: f"user{id % 999}" for id in range(ROWS)}
     actors |= {id: actor for index, id, actor in service.changes if index <= exported["index"]}
-    with duckdb.connect() as database:
+    with pytest.importorskip("duckdb").connect() as database:
         entries = database.read_parquet(str(out / "entries.parquet"))
         found = entries.select("id, actor, detail, visits").fetchall()
         index = database.read_parquet(str(out / "by_actor.parquet")).fetchall()

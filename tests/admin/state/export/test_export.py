@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Annotated, Any, Literal
 from uuid import UUID
 
-import duckdb
 import pydantic
 import pytest
 
@@ -79,7 +78,7 @@ def filled(reader: StateReader) -> State:
 
 
 def sql(text: str) -> list[Any]:
-    with duckdb.connect(config={"threads": 1}) as database:
+    with pytest.importorskip("duckdb").connect(config={"threads": 1}) as database:
         return database.sql(text).fetchall()
 
 

@@ -14,7 +14,6 @@ from typing import Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, Ty
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-import duckdb
 import pydantic
 import pytest
 
@@ -226,7 +225,7 @@ def read(content: bytes, *arguments: Any, suffix: str = "csv") -> list[Any]:
 
 def test_parquet_of_another_writer_is_read_by_the_declared_types(tmp_path: Path) -> None:
     columns = "1.5 a, [{'name': 'rex'}] b, MAP {1: DATE '2026-03-01'} c, '[1]'::JSON d, 'x'::BLOB e"
-    with duckdb.connect(config={"threads": 1}) as database:
+    with pytest.importorskip("duckdb").connect(config={"threads": 1}) as database:
         database.sql(f"COPY (SELECT {columns}) TO '{tmp_path / 'a.parquet'}'")
     content = (tmp_path / "a.parquet").read_bytes()
     arguments = [("a", float), ("b", list[Dog]), ("c", dict[int, date]), ("d", set[int])]
