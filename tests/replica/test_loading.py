@@ -208,13 +208,21 @@ async def test_sole_voter_that_restarts_on_a_full_disk_answers_from_its_hint(
     assert (await member.group.execute(ONE)).result == 101
 
 
-async def test_snapshot_of_a_remembered_state_fails_without_a_leader(members: Members) -> None:
+@pytest.mark.parametrize("has_hint", [True, False])
+async def test_snapshot_after_a_restart_fails_without_a_leader(
+    members: Members, has_hint: bool
+) -> None:
     member, *others = await count_to_100(members)
     await members.stop()
-    await rejoin(member)
-    assert await member.group.query(VALUE, Consistency.WEAK) == 100
+    if has_hint:
+        await rejoin(member)
+        assert await member.group.query(VALUE, Consistency.WEAK) == 100
+    else:  # as at the first start after an upgrade from 0.15
+        put_hint(member, CommitHint())
+        await rejoin(member)
+        await assert_waits(member)
     with pytest.raises(SnapshotUnavailable, match="Start a majority"):
-        await member.group.snapshot()
+        await asyncio.wait_for(member.group.snapshot(), 60)
     await asyncio.gather(*(each.start() for each in others), member.group.when().online())
     await member.group.snapshot()
 

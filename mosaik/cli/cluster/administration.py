@@ -192,7 +192,8 @@ async def snapshot(operator: Operator, peer: str | None, as_json: bool) -> int:
     """Take a snapshot on PEER, or on each connected member in turn.
 
     Each member then prunes its log as its snapshot policy allows. PEER is a unique prefix of a member's
-    id, or its address. No quorum is needed. For a copy to keep elsewhere, use `mosaik backup`.
+    id, or its address. No quorum is needed, unless the member has not reached a leader since it restarted.
+    For a copy to keep elsewhere, use `mosaik backup`.
     """
     if peer is None:
         peers = [each.peer for each in (await operator.status()).members if each.bonded]

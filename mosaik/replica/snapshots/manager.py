@@ -237,16 +237,21 @@ class SnapshotManager:
         return await request
 
     async def _await_confirmation(self) -> None:
-        """Wait for a leader if the state is ahead of the core's commit index, as after a restart."""
-        port, state = self._port, self._port.state
-        if port.view is None or state.commit_index <= port.view.commit_index:
+        """Wait for a leader if the log could record no snapshot without one, as after a restart.
+
+        Then the state is ahead of the core's commit index, or no entry is known to be committed.
+        """
+        port, state, view = self._port, self._port.state, self._port.view
+        if view is None or view.last_index == 0:
+            return
+        if view.bootstrapped and state.commit_index <= view.commit_index:
             return
         try:
             await asyncio.wait_for(state.online.until(bool), port.settings.query_timeout)
         except TimeoutError:
             raise SnapshotUnavailable(
-                "this member can take a snapshot only after a leader has confirmed what it remembers as "
-                "committed. Start a majority of the voters, or back up the stopped node's store"
+                "this member can take a snapshot only after a leader has confirmed which of its entries "
+                "are committed. Start a majority of the voters, or back up the stopped node's store"
             ) from None
         self.require_inventory()
 
