@@ -50,6 +50,8 @@ LIMITS: Final = {
     "tests/blocking/test_hosts.py::test_nodes_and_clients_work_in_a_thread_that_outlives": inf,
     # The types of the documented `StateMachine`, which `make check` does not see.
     "tests/docs/test_types.py": inf,
+    # The conventions of the source files, which any change can break.
+    "tests/test_tidy.py": inf,
     # The number of calls that a write and a read take.
     "tests/cost/test_calls.py::test_calls_per_operation_stay_near_recorded_counts": inf,
     # Some seeds of each simulator.
