@@ -79,7 +79,7 @@ def filled(reader: StateReader) -> State:
 
 def sql(text: str) -> list[Any]:
     with pytest.importorskip("duckdb").connect(config={"threads": 1}) as database:
-        return database.sql(text).fetchall()
+        return list(database.sql(text).fetchall())
 
 
 def types(name: str) -> dict[str, str]:
