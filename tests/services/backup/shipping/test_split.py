@@ -5,6 +5,8 @@ from typing import Any
 import pytest
 
 from mosaik.cli.cluster.status import _find_obstacle
+from mosaik.replica.bonds.wire import BackupStatus
+from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.service import describe_backup
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.leadership import _is_ready
@@ -68,8 +70,10 @@ async def purge_beside_a_stray_copy(
 ) -> None:
     leader, stray, other = await ship_first_base(members, remote, 3)
     link = link_of(stray)
-    link._objects, link.is_read_only = {}, True
-    await leave_time(24 * INTERVAL)  # Its last listing is then empty.
+    # Without the marker, the member would refuse the empty listing and keep its previous one.
+    link._objects, link.is_read_only = {END_MARKER: remote.objects[END_MARKER]}, True
+    await leave_time(24 * INTERVAL)
+    assert describe_to_peer(replica_of(stray)).backup == BackupStatus(), "its listing is not empty"
     link._objects, link.is_down = dict(remote.objects), not is_reachable
     await leader.purge(backups=True)
     if stray.is_leader:
