@@ -121,6 +121,9 @@ async def test_member_with_lost_snapshot_prunes_only_if_a_peer_has_all_that_it_c
 ) -> None:
     """The peer has pruned the corrupt entry, and the third member is gone."""
     victim, peer, third = await form(members, 3)
+    if peer.group.is_leader:
+        # A leader that stops hands over, and may miss the first entry of its successor.
+        await peer.group.transfer_leadership()
     index = await count_ten(*members)
     for _ in range(2):
         await peer.group.snapshot()
