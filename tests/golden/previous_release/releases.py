@@ -17,8 +17,8 @@ from bench.commits import install
 from bench.report import ROOT
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 
-#: The commit of the previous release, 0.15.0, which the clone must have.
-PREVIOUS: Final = "7215efddea3195e8f48ecd0b97e3284ff61a87e9"
+#: The commit of the previous release, 0.16.0, which the clone must have.
+PREVIOUS: Final = "d97b9514d223aae97d0c677649beaea8c5234595"
 #: The versions of the bond protocol that it speaks.
 _PREVIOUS_PROTOCOLS: Final = VersionRange(lowest=8, highest=8)
 
