@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mosaik._system.fs import is_file
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
-from mosaik.config import PATH_VARIABLE, Config
+from mosaik.config import DEFAULT_STORE, PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -37,6 +37,15 @@ def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
     storage = config.storage
     allow_local_stores([(storage.url and storage.full_url()) or "", storage.move_from or ""])
     return config
+
+
+def node_store(config: Config, *, has_data_dir: bool = False) -> str | None:
+    """Return the configured store with its options, or else the default store of a data directory, or None.
+
+    ``has_data_dir`` is True if the command line names a directory that ``config`` lacks.
+    """
+    has_data_dir = has_data_dir or config.network.data_dir is not None
+    return config.storage.full_url() or (DEFAULT_STORE if has_data_dir else None)
 
 
 def run_setup(config: Config) -> None:

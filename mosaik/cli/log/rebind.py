@@ -9,7 +9,7 @@ import click
 from mosaik._system.fs import exists, is_dir
 from mosaik.admin.node_store import with_credentials
 from mosaik.admin.rebind import RebindResult, rebind_store, set_validators
-from mosaik.cli.config import load_config, load_group, load_key
+from mosaik.cli.config import load_config, load_group, load_key, node_store
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import (
     GROUP_ACCESS_HELP,
@@ -81,13 +81,10 @@ def rebind(
     whole = load_config(config_file, arguments)
     config, group = select_group(whole, group)
     allow_group_access = config.network.allow_group_access
-    configured = config.storage.full_url()
+    configured = node_store(config)
     url = with_credentials(url, configured) if url else configured
     if config.network.data_dir is None or url is None:
-        raise ConfigError(
-            "rebind needs a data directory (--data-dir or [network] data_dir) and a store (URL or "
-            "[storage] url)"
-        )
+        raise ConfigError("rebind needs a data directory; pass --data-dir or set [network] data_dir")
     directory = Path(config.network.data_dir)
     if not exists(directory / KEY_NAME):
         # Loading the identity would create a key, for a new node that has no log.

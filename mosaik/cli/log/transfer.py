@@ -201,7 +201,7 @@ def _store_defaults_to_configured(command: Callable[..., None]) -> Callable[...,
     def run(sources: tuple[str, ...], url: str, **options: Any) -> None:
         store = url if sources else configured_store_url()
         if store is None:
-            raise click.UsageError("name the store after the backup, or set [storage] url")
+            raise click.UsageError("name the store after the backup, pass --data-dir, or set [storage] url")
         command(sources=sources or (url,), url=store, **options)
 
     return run

@@ -9,7 +9,7 @@ from typing import Final
 #: A *notice* is a background problem that mosaik 0.15 does not know, and would take for ill health. So it is
 #: sent neither to that release's members (see `StatusRequest`) nor to its operators (see `GetStatus`).
 #: To add a problem that should fail nothing, list its code here. Nothing else is needed.
-NOTICES: Final = frozenset({"store_not_chosen", "stranded_peer", "voters_dropped"})
+NOTICES: Final = frozenset({"stranded_peer", "voters_dropped"})
 
 #: The problems that are no reason to put off a restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = frozenset(
