@@ -124,15 +124,17 @@ class BootstrapProgress(msgspec.Struct, frozen=True):
 
     Attributes:
         candidates: The number of replicas that could be initial voters, including this one.
-        expected: The largest `bootstrap_expect` among the nodes without a log.
+        expected: The largest number of candidates that a node without a log waits for.
         may_join: A connected peer has a log, or has not yet said whether it has one.
         mixed: Both durable and in-memory replicas are present. Only the durable ones can be initial voters.
+        is_own: This replica itself asks for `expected`, and not only a peer.
     """
 
     candidates: int
     expected: int
     may_join: bool
     mixed: bool = False
+    is_own: bool = True
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,7 +160,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             applied less must be restored from `snapshot`.
         timeouts: The timeouts in force; None if they are the declared ones.
         suspect_index: The last index of the unreadable entries at the end of the log; 0 if there are none.
-        awaits_vote: The leader will make this replica a voter; see `membership.succession`.
+        awaits_vote: The leader will give this replica a vote or a dead voter's place; see
+            `membership.succession`.
         suspects_loss: A majority has probably restarted under new identities; see `faults.volatile`.
         fenced: The index at which this replica's state differed from the majority's, or 0; see
             `HardState.fenced`.

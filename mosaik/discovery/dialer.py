@@ -21,7 +21,16 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from typing import Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog, get_logger
@@ -68,6 +77,9 @@ class BootstrapStatus(NamedTuple):
         uses_mdns: The node also looks for peers by mDNS.
         listen_problem: Why peers probably cannot reach this node, with the remedy. It is empty if no
             reason is known, or if a peer has reached this node.
+        hosts: One address for each other node that ``addresses`` name. A DNS name stands for all its hosts.
+        lists_peers: A bootstrap address is not spelled as the node's own. No dial changes that.
+        has_fixed_port: The node's port is configured, so other nodes may list it.
     """
 
     addresses: tuple[str, ...] = ()
@@ -77,6 +89,9 @@ class BootstrapStatus(NamedTuple):
     is_searching: bool = False
     uses_mdns: bool = False
     listen_problem: str = ""
+    hosts: frozenset[str] = frozenset()
+    lists_peers: bool = False
+    has_fixed_port: bool = False
 
 
 class _Target(NamedTuple):
@@ -103,6 +118,7 @@ class NeighbourDialer:
             If its argument is true, it returns only those that have proved over a connection that they hold
             the group key.
         own_addresses: Returns this node's addresses, which are never dialled.
+        bootstrap_hosts: The hosts to which each bootstrap address has last resolved.
     """
 
     def __init__(
@@ -115,8 +131,10 @@ class NeighbourDialer:
         absent_peers: Callable[[bool], Iterable[tuple[PeerId, tuple[str, ...]]]],
         own_addresses: Callable[[], Collection[str]],
         bootstrap: Collection[str],
+        bootstrap_hosts: Mapping[str, Sequence[HostPort]],
     ) -> None:
         self._config = config
+        self._bootstrap_hosts = bootstrap_hosts
         self._connect = connect
         self._neighbours = neighbours
         self._catalog = catalog
@@ -148,15 +166,30 @@ class NeighbourDialer:
 
     def status(self, neighbours: Mapping[PeerId, GossipPeer]) -> BootstrapStatus:
         own_addresses = self._own_addresses()
-        addresses = tuple(
-            a for a in self._bootstrap if a not in own_addresses and not self._is_own.get(a)
-        )
+        listed = [address for address in self._bootstrap if address not in own_addresses]
+        addresses = tuple(address for address in listed if not self._is_own.get(address))
         peers = frozenset(peer for peer in self._bootstrap_peers.values() if peer in neighbours)
         # The bootstrap node may have left, or may have been full and referred this node to others.
         synced = any(neighbours[peer].has_synced for peer in peers or neighbours)
         reached = bool(self._bootstrap_peers) and synced
         untried = any(address not in self._is_own for address in addresses)
-        return BootstrapStatus(addresses, reached, untried or (bool(peers) and not synced), peers)
+        is_dialling = untried or (bool(peers) and not synced)
+        hosts = self._distinct_hosts(addresses).difference(own_addresses)
+        return BootstrapStatus(
+            addresses, reached, is_dialling, peers, hosts=hosts, lists_peers=bool(listed)
+        )
+
+    def _distinct_hosts(self, addresses: Iterable[str]) -> frozenset[str]:
+        """Return one address for each node that these bootstrap addresses name.
+
+        Two addresses name the same node if they resolve to the same host, or one peer has answered at both.
+        """
+        by_node: dict[_Key, str] = {}
+        for address in addresses:
+            hosts = _of_one_family(self._bootstrap_hosts.get(address, ())) or [address]
+            peer = self._bootstrap_peers.get(address) if len(hosts) == 1 else None
+            by_node.update((peer or host, host) for host in hosts)
+        return frozenset(by_node.values())
 
     def has_failed(self, peer: PeerId) -> bool:
         return peer in self._backoffs
@@ -296,6 +329,12 @@ class NeighbourDialer:
 
     def _postpone(self, key: _Key, seconds: float) -> None:
         self._not_before[key] = self._loop.time() + jittered(seconds)
+
+
+def _of_one_family(hosts: Sequence[HostPort]) -> list[str]:
+    """Return the IPv4 hosts or the IPv6 hosts, whichever are more. One node may have an address of each."""
+    ipv6 = [str(each) for each in hosts if ":" in each.host]
+    return max([str(each) for each in hosts if ":" not in each.host], ipv6, key=len)
 
 
 def _is_hostname(address: str) -> bool:

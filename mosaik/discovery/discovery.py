@@ -7,7 +7,7 @@ gossips directly.
 import asyncio
 import random
 import time
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
@@ -36,6 +36,7 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeer
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.refresh import OwnTickets
 from mosaik.tickets.validator import TicketValidator
+from mosaik.transport.address import HostPort
 from mosaik.transport.badges import Badges
 from mosaik.transport.contract import CloseReason, Link, Transport
 
@@ -102,6 +103,8 @@ class DiscoveryService(Discovery):
         badges: Recognizes the peers that share a group key with this node. Their entries are handled first.
         mdns: The search on the local network, not yet started, or None.
         listen_problem: Returns why peers probably cannot reach the transport, or "".
+        bootstrap_hosts: The transport's record of the hosts to which each bootstrap address resolves.
+        has_fixed_port: Whether the node's port is configured, so that other nodes can list it.
         now_ms: Returns the wall clock, in milliseconds since 1970.
     """
 
@@ -118,6 +121,8 @@ class DiscoveryService(Discovery):
         badges: Badges | None = None,
         mdns: Mdns | None = None,
         listen_problem: Callable[[], str] = str,
+        bootstrap_hosts: Mapping[str, Sequence[HostPort]] | None = None,
+        has_fixed_port: bool = False,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
         #: Returns the validators of the node's running groups, whose tickets must be kept.
@@ -157,7 +162,9 @@ class DiscoveryService(Discovery):
             absent_peers=self._absent_peers,
             own_addresses=lambda: self.me().addresses,
             bootstrap=bootstrap,
+            bootstrap_hosts={} if bootstrap_hosts is None else bootstrap_hosts,
         )
+        self._has_fixed_port = has_fixed_port
         self._subscribers: _Subscribers[PeerId] = _Subscribers()
         self._watchers: _Subscribers[Catalog] = _Subscribers()
         self._event_readers = EventReaders()
@@ -188,8 +195,9 @@ class DiscoveryService(Discovery):
 
     def bootstrap_status(self) -> BootstrapStatus:
         status = self._dialer.status(self._gossip.neighbours)
-        if problem := self._listen_problem():
-            status = status._replace(listen_problem=problem)
+        status = status._replace(
+            listen_problem=self._listen_problem(), has_fixed_port=self._has_fixed_port
+        )
         if self._mdns is None:
             return status
         is_dialling = not all(self._dialer.has_failed(peer) for peer, _ in self._new_hints())

@@ -147,12 +147,16 @@ class When:
         The node has caught up when it has applied everything that was committed when it first heard
         from that leader. After a restart, that includes replaying the log. For a new member, it
         includes fetching the log. Commands that are committed meanwhile do not extend the wait.
+
+        In a group that was bootstrapped in memory, a new member also waits until it has taken the voter's
+        place that is due to it, if any. The next member can then be restarted. That wait ends at the latest a
+        minute after ``dead_voter_timeout``.
         """
-        return self._state.online.until(bool)
+        return self._state.shown_online.until(bool)
 
     def offline(self) -> Pending[bool]:
         """Wait until this node is not online. That happens briefly at every leader change."""
-        return self._state.online.until(lambda online: not online)
+        return self._state.shown_online.until(lambda online: not online)
 
     def voter(self) -> Pending[bool]:
         """Wait until this node has a vote, according to the committed membership.

@@ -29,6 +29,8 @@ from mosaik.replica.telemetry.resource_reports import ResourceReport
 
 #: A member is lagging if its log or its state lacks an entry that was committed this many seconds ago.
 LAG_SECONDS: Final = 5
+#: Seconds beyond ``dead_voter_timeout`` within which a leader promotes a learner that is due.
+_PROMOTION_TIMEOUT: Final = 60.0
 #: Why a fenced member refuses a request; see `mosaik.replica.fence`.
 FENCED: Final = (
     "this member is fenced, because its state differs from the majority's; use another member, and "
@@ -68,12 +70,15 @@ class GroupState:
         log_cluster: The id of the cluster whose log this node holds now, or empty. Unlike ``cluster``, it
             is known after a restart without a quorum.
         leading_term: The term that this node leads, once it has been online in it; otherwise 0.
-        online: True if a leader is known and this node has caught up; see `When.online`.
+        online: True if a leader is known and this node has caught up. It then serves clients.
+        shown_online: What `When.online` waits for. It is ``online``, and in a volatile group also needs
+            ``has_been_ready``.
         loaded: True if weak queries may see the state; see `mosaik.replica.loading`.
         stranded: True while the state does not count as loaded because the group runs as another cluster.
         voter: True if this node is a voter in the committed configuration.
-        first_online_at: The loop time at which this node first came online.
-        has_been_ready: True once this node has been online without waiting for a vote.
+        has_been_ready: True once this node has been online without waiting for a vote, or has given up that
+            wait. The promotion may never come: a voter may seem dead only because this node cannot reach it.
+        vote_timer: Ends the wait for a vote.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
         fenced: The index at which this member's state differed from the majority's, or 0.
         machine_version: The machine version in force after the last applied entry.
@@ -94,11 +99,12 @@ class GroupState:
         self.leader: Watch[PeerId | None] = Watch(None)
         self.leading_term: Watch[int] = Watch(0)
         self.online: Watch[bool] = Watch(value=False)
+        self.shown_online: Watch[bool] = Watch(value=False)
         self.loaded: Watch[bool] = Watch(value=False)
         self.stranded: Watch[bool] = Watch(value=False)
         self.voter: Watch[bool] = Watch(value=False)
-        self.first_online_at = inf
         self.has_been_ready = False
+        self.vote_timer: asyncio.TimerHandle | None = None
         self.term = 0
         self.commit_index = 0
         self.applied: Watch[Index] = Watch(Index(0))
@@ -125,9 +131,12 @@ class GroupState:
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""
+        if self.vote_timer is not None:
+            self.vote_timer.cancel()
         self.leader.end(error)
         self.leading_term.end(error)
         self.online.end(error)
+        self.shown_online.end(error)
         self.loaded.end(error)
         self.stranded.end(error)
         self.voter.end(error)
@@ -157,8 +166,15 @@ _LEVELS: Final = {
 class StatePublisher:
     """Keeps a `GroupState` up to date, and adds elections, the core's events and latencies to `Activity`."""
 
-    def __init__(self, activity: Activity, state: GroupState, bonds: BondTable) -> None:
+    def __init__(
+        self,
+        activity: Activity,
+        state: GroupState,
+        bonds: BondTable,
+        dead_voter_timeout: Callable[[], float],
+    ) -> None:
         self._activity = activity
+        self._dead_voter_timeout = dead_voter_timeout
         self._bonds = bonds
         self._state = state
         self._leader: Replica | None = None
@@ -322,11 +338,25 @@ class StatePublisher:
         leading = self._state.leading_term
         if leading.value != self._elected_term:
             leading.set(self._elected_term if online.value else 0)
-        if online.value and self._state.first_online_at == inf:
-            self._state.first_online_at = asyncio.get_running_loop().time()
-        view = self._state.last_view
-        if online.value and view is not None and not view.awaits_vote:
-            self._state.has_been_ready = True
+        state = self._state
+        if online.value and not state.has_been_ready:
+            if state.last_view is not None and not state.last_view.awaits_vote:
+                state.has_been_ready = True
+                if state.vote_timer is not None:
+                    state.vote_timer.cancel()
+            elif state.vote_timer is None:
+                seconds = self._dead_voter_timeout() + _PROMOTION_TIMEOUT
+                state.vote_timer = asyncio.get_running_loop().call_later(
+                    seconds, self._give_up_vote
+                )
+        # A restarted voter of a volatile group has lost its vote. Until the new member has one, the next
+        # restart would cost the quorum and the log.
+        may_show = state.has_been_ready or state.configuration.value.durable
+        state.shown_online.set(online.value and may_show)
+
+    def _give_up_vote(self) -> None:
+        self._state.has_been_ready = True
+        self._update_online()
 
     def on_detached(self) -> None:
         """Report the node as offline and leaderless while its store is being reopened."""

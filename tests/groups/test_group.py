@@ -433,13 +433,6 @@ async def test_missing_initial_voters_are_logged(
     assert "1 of the 3 nodes that bootstrap_expect asks for have met" in caplog.text
 
 
-async def test_durable_bootstrap_with_expect_of_one_logs_warning(
-    members: Members, caplog: pytest.LogCaptureFixture
-) -> None:
-    await members.start()
-    assert [r for r in caplog.records if "bootstrap_expect is 1" in r.getMessage()]
-
-
 async def test_log_says_only_of_the_closing_member_that_it_shut_down(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:

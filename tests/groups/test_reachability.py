@@ -38,7 +38,7 @@ async def test_node_on_loopback_says_so_only_if_its_peers_are_on_other_hosts(
     member = await members.join(
         network={"bootstrap": [f"{peer}:1"]}, storage="memory", consensus={"bootstrap_expect": 3}
     )
-    await until(lambda: "have met" in caplog.text and "connection refused" in caplog.text)
+    await until(lambda: "ready to vote" in caplog.text and "connection refused" in caplog.text)
     (problem,) = (
         each for each in (await member.group.inspect()).problems if each.code == "not_bootstrapped"
     )
@@ -110,6 +110,5 @@ async def test_guard_does_not_blame_missing_nodes_when_all_have_met(
     monkeypatch.setattr(BootstrapGuard, "gate", closed)
     for _ in range(2):
         await members.join(DISKLESS, consensus={"bootstrap_expect": 2, "election_timeout": 1.0})
-    await until(lambda: "not bootstrapped after" in caplog.text)
-    assert "enough nodes have met" in caplog.text
-    assert "may be down" not in caplog.text
+    await until(lambda: "may not reach each other" in caplog.text)
+    assert "Start the other nodes" not in caplog.text

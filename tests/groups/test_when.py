@@ -50,7 +50,7 @@ async def test_online_and_quorum_conditions_follow_state(state: GroupState, when
     assert when.offline().done()
     assert when.quorum_restored().done()
     online, lost = when.online(), when.quorum_lost()
-    state.online.set(True)
+    state.shown_online.set(True)
     state.quorum_lost.set(True)
     assert await online is True
     assert await lost is True

@@ -121,7 +121,7 @@ async def test_online_learner_fails_readiness_until_it_votes(members: Members) -
     async with served_node(bootstrap=leader.addresses) as (network, http):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(reconfigure, "CAUGHT_UP_HEARTBEATS", 10**6)
-            await members.start(host=network)
+            await members.join(host=network)
             await get_until(http, "/readyz", 503, "awaits its vote")
         await get_until(http, "/readyz", 200)
 

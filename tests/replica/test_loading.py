@@ -6,7 +6,6 @@ import asyncio
 import shutil
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
-from math import inf
 from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
@@ -577,4 +576,4 @@ async def test_code_that_does_not_fit_the_replayed_state_neither_answers_nor_com
     await rejoin(member, Settings(machine=old))
     with pytest.raises(GroupTerminated if has_quorum else QueryOffline):
         await member.group.query(old.read("self.limit"), Consistency.WEAK)
-    assert replica_of(member.group).state.first_online_at == inf
+    assert replica_of(member.group).state.has_been_ready is False

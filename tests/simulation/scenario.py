@@ -159,6 +159,7 @@ class Scenario:
             around it, and a few take none. If it is 0, no node takes snapshots.
         forward_timeout: How long a node waits for a leader before it gives up on a command.
         split_bootstrap: Start with a partitioned network, and allow any node to bootstrap alone.
+        lists_all: With `split_bootstrap`, the nodes list each other and set no `bootstrap_expect` instead.
         quorum_loss: Destroy data on a majority of the voters. The group must then stop serving
             instead of returning wrong results.
         corrupt_tails: With `quorum_loss`, corrupt the last entries instead of wiping the disks. The
@@ -200,6 +201,7 @@ class Scenario:
     snapshot_entries: int = 0
     forward_timeout: float = 1.0
     split_bootstrap: bool = False
+    lists_all: bool = False
     quorum_loss: bool = False
     corrupt_tails: bool = False
     upgrades: bool = False
@@ -320,6 +322,8 @@ def draw_scenario(
     drawn = replace(drawn, recovers_under_load=load_rng.random() < 1 / 3 and not quorum_loss)
     flood_rng = random.Random(f"floods {copy.copy(rng).random()}")  # And this one.
     drawn = replace(drawn, floods=flood_rng.random() < 1 / 6 and not quorum_loss)
+    list_rng = random.Random(f"list {copy.copy(rng).random()}")  # And this one.
+    drawn = replace(drawn, lists_all=drawn.split_bootstrap and list_rng.random() < 1 / 2)
     return with_exceptions(drawn) if has_exceptions else drawn
 
 
@@ -405,4 +409,5 @@ def with_coordination(drawn: Scenario) -> Scenario:
         snapshot_entries=drawn.snapshot_entries // 2 or 10,
         volatile_nodes=0,
         split_bootstrap=False,
+        lists_all=False,
     )

@@ -84,7 +84,9 @@ def rebind(
     configured = node_store(config)
     url = with_credentials(url, configured) if url else configured
     if config.network.data_dir is None or url is None:
-        raise ConfigError("rebind needs a data directory; pass --data-dir or set [network] data_dir")
+        raise ConfigError(
+            "rebind needs a data directory; pass --data-dir or set [network] data_dir"
+        )
     directory = Path(config.network.data_dir)
     if not exists(directory / KEY_NAME):
         # Loading the identity would create a key, for a new node that has no log.

@@ -201,7 +201,9 @@ def _store_defaults_to_configured(command: Callable[..., None]) -> Callable[...,
     def run(sources: tuple[str, ...], url: str, **options: Any) -> None:
         store = url if sources else configured_store_url()
         if store is None:
-            raise click.UsageError("name the store after the backup, pass --data-dir, or set [storage] url")
+            raise click.UsageError(
+                "name the store after the backup, pass --data-dir, or set [storage] url"
+            )
         command(sources=sources or (url,), url=store, **options)
 
     return run
@@ -270,7 +272,8 @@ def restore(
     stay invalid.
 
     Use --new-cluster on one host only, and start the others empty. The new cluster refuses commands until it
-    has once had bootstrap_expect durable members. It runs no task of a Machine until `mosaik task release`.
+    has once had bootstrap_expect durable members, or two if the node lists peers instead.
+    It runs no task of a Machine until `mosaik task release`.
     """
     point = None if until is None else parse_point(until)
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting

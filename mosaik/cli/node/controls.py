@@ -52,6 +52,7 @@ class Controls:
             restart.
         witness_files: The directory in which the node publishes its Raft term for the application's worker
             processes, if it has any.
+        has_random_port: Whether the supervisor has picked the port in ``config``, which no peer can list.
     """
 
     def __init__(self, load: Callable[[], Config], directory: str) -> None:
@@ -62,6 +63,7 @@ class Controls:
         self.stop: Final = asyncio.Event()
         self.is_shutdown = True
         self.witness_files: WitnessFiles | None = None
+        self.has_random_port = False
 
     def listen(self) -> None:
         """Begin to accept requests to stop and to reload, on the running event loop."""

@@ -9,13 +9,13 @@ group has one kind, chosen at bootstrap and stored in every configuration entry:
 * A *durable* group is bootstrapped by durable replicas only. Volatile replicas join it as learners and are
   never promoted.
 * A *volatile* group is bootstrapped by volatile replicas only, and only while no connected durable replica
-  waits to bootstrap. Any replica may vote in it. A durable one that joins is warned: its disk does not make
-  the group durable.
+  waits to bootstrap. Any replica may vote in it. Once every voter is durable, it survives a restart of all.
+  It stays marked as volatile, because its fencing tokens count from the time of its bootstrap.
 """
 
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
-from mosaik.primitives.membership import Configuration, Member
+from mosaik.primitives.membership import Configuration, Member, Role
 
 
 def initial_voters(core: Core, candidates: list[Member]) -> list[Member]:
@@ -36,7 +36,7 @@ def can_vote(configuration: Configuration, member: Member) -> bool:
 
 
 def report_mismatch(core: Core) -> None:
-    """Warn, once per start, if this replica is volatile in a durable group, or durable in a volatile one."""
+    """Warn once if this replica is volatile in a durable group, or durable beside volatile voters."""
     if core.durability.checked or core.configuration.find(core.me) is None:
         return
     core.durability.checked = True
@@ -48,10 +48,11 @@ def report_mismatch(core: Core) -> None:
             "this replica keeps its log in memory and the group is durable, so it stays a learner; "
             "give it durable storage if it should vote",
         )
-    elif not core.configuration.durable and not core.parameters.volatile:
+    elif not core.parameters.volatile and any(
+        each.volatile and each.role is Role.VOTER for each in core.configuration.members
+    ):
         core.report(
             EventKind.VOLATILE_GROUP,
-            "this replica has durable storage, but in-memory replicas bootstrapped the group and may vote in "
-            "it, so acknowledged commands can be lost when they restart; to make the group durable, back up "
-            "this log and restore it with `mosaik log restore --new-cluster`",
+            "this replica has durable storage, but some voters keep their logs in memory, so acknowledged "
+            "commands can be lost when they restart together; give them a durable store, one at a time",
         )

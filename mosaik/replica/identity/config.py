@@ -219,9 +219,9 @@ class ConsensusConfig:
             leader may take to reply. Default: 2 s.
         query_timeout: How long a strong query may take, or any query may wait. Default: 2 s.
         bootstrap_expect: The number of nodes that must meet before the group bootstraps. Nodes
-            without a log use the largest value among them. The default, None, means 1, except that
-            a node which has reached none of its bootstrap addresses does not bootstrap alone. A
-            cluster that a restore has created refuses commands until it has once had this many
+            without a log use the largest value among them. By default, a durable node waits for a majority
+            of itself and the nodes that it lists, and for one peer if it lists none but has a fixed port.
+            A cluster that a restore has created refuses commands until it has once had this many
             durable members.
         max_voters: The largest number of voters. Further members are learners. Default: 5.
         max_idempotency_keys: How many idempotency keys the group can remember. A credential can hold

@@ -14,9 +14,9 @@ from typing import Final, TypeVar
 
 from mosaik._util.logging import get_logger
 from mosaik._util.pacing import Backoff
+from mosaik._util.text import format_some
 from mosaik.encoding.digest import short
 from mosaik.errors import MosaikError, UnexpectedStore
-from mosaik.replica.bonds.bootstrap_guard import format_some
 from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.log.open import OpenedLog
 from mosaik.storage.location import shown_location

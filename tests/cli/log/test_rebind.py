@@ -107,13 +107,13 @@ def test_data_dir_option_overrides_the_settings(
     assert "heartbeat_interval: " in capsys.readouterr().out
 
 
-def test_rebind_refuses_configuration_without_store(
+def test_rebind_refuses_configuration_without_data_directory(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     settings = tmp_path / "mosaik.toml"
     settings.write_text('[network]\nname = "test"\n')
     assert main(["log", "rebind", "--config", str(settings)]) == 1
-    assert "[storage] url" in capsys.readouterr().err
+    assert "pass --data-dir" in capsys.readouterr().err
 
 
 def test_rebind_refuses_machine_that_cannot_decode_log(

@@ -231,9 +231,7 @@ class Deployment:
             self._clients.values(), await self._ask_clients("problems"), strict=True
         ):
             for version, problems in seen.items():
-                # While a node of 0.15 stops, its last group reports the others' logs as unserved.
-                known = {"unserved_logs"} if version == "0.15.0" else set[str]()
-                false = {code: problems[code] for code in problems.keys() - expected - known}
+                false = {code: problems[code] for code in problems.keys() - expected}
                 assert not false, f"{version} has told the operator of {release.source}: {false}"
 
     async def _assert_states_agree(self) -> None:

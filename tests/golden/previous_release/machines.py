@@ -31,6 +31,7 @@ from mosaik import (
     query,
     task,
 )
+from mosaik.machines import Map
 
 #: The directory from which this process has imported mosaik. The versions of two releases may be equal.
 SOURCE = str(Path(mosaik.__file__).parents[1])
@@ -233,3 +234,7 @@ class Ledger(Machine, name="ledger", tasks=[notify], events=[Payment], rejection
     @query
     def process(self) -> tuple[list[str], dict[str, str]]:
         return describe_process()
+
+
+def numbers() -> Map[str, int]:
+    return Map(str, int)

@@ -1,22 +1,21 @@
-"""A group that has a member of the previous release: its fencing tokens, and its newer problems."""
+"""A group that has a member of the previous release: its fencing tokens, and its default store."""
 
 import asyncio
-import json
-import subprocess
-import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 from bench.commits import wrapper_of
 from bench.report import ROOT
-from mosaik.cli import main
-from mosaik.testing import Cluster, ClusterNode
+from mosaik import Client, Offline, OutcomeUnknown
+from mosaik.machines import Map
+from mosaik.testing import Cluster
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import log_of
-from tests.golden.previous_release.machines import Ledger, read_tokens
+from tests.golden.previous_release.machines import Ledger, numbers, read_tokens
 from tests.golden.previous_release.mixed_group import lead, operator_of, start
 from tests.platforms import needs_posix
 from tests.waiting import until
@@ -77,70 +76,55 @@ async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(
         assert tokens() == sorted({*tokens()})
 
 
-async def status_by(release: Path, node: ClusterNode, *options: str) -> list[str]:
-    """Return the codes of the problems that a release's `mosaik status` shows. It must succeed."""
-    config = str(node.data_dir.with_suffix(".toml"))
-    program = *wrapper_of(release), sys.executable, "-m", "mosaik"
-    command = [*program, "status", "--json", "--config", config, *options]
-    report = json.loads(await asyncio.to_thread(subprocess.check_output, command))
-    return [each["code"] for each in report["problems"] if each["code"] != "ephemeral_store"]
-
-
-async def test_previous_release_is_not_told_of_a_dropped_voter_and_opens_its_record(
-    tmp_path: Path, previous: Path
+@pytest.mark.parametrize("storage", [None, "sqlite"], ids=["default", "sqlite"])
+async def test_upgrade_in_turn_under_load_survives_a_kill_of_all(
+    tmp_path: Path, previous: Path, storage: str | None
 ) -> None:
-    wait = "--wait", str(TIMEOUT)
+    """The default store of the previous release is memory."""
     cluster = Cluster(
         tmp_path,
-        nodes=4,
-        consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
-        snapshots={"keep": 1},
-        wrapper=wrapper_of(Path()),
-    )
-    new, old, other, absent = cluster
-    async with AsyncExitStack() as stack:
-        stack.push_async_callback(cluster.kill)
-        await start((node, previous if node is old else ROOT) for node in cluster)
-        await lead(cluster, new)
-        await absent.stop(timeout=TIMEOUT)  # One of four voters is dropped at once.
-        assert await status_by(ROOT, new, *wait) == ["voters_dropped"]
-        assert await status_by(previous, new, *wait) == []
-        operator = await stack.enter_async_context(operator_of(cluster))
-        codes = {each.code for each in (await operator.status(old.address)).problems}
-        assert codes <= {"ephemeral_store"}
-
-        # Each release opens the log and the snapshot that the other has written with the count in them.
-        for node, release in (old, ROOT), (other, previous):
-            await operator.snapshot(node.address)
-            await node.stop(timeout=TIMEOUT)
-            await start([(node, release)])
-        await lead(cluster, other)
-        assert await status_by(previous, new, *wait) == []
-
-        # The dropped voter gets a snapshot from the previous release, and the problem ends.
-        await operator.snapshot(other.address)
-        await start([(absent, ROOT)])
-        await status_by(ROOT, new, *wait, "--voters", "4")
-        await lead(cluster, absent)
-        assert await status_by(ROOT, new, *wait) == []
-
-
-async def test_state_show_reads_a_key_from_a_member_of_the_previous_release(
-    tmp_path: Path, previous: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    cluster = Cluster(
-        tmp_path,
-        nodes=1,
-        machine=f"{Ledger.__module__}:Ledger",
+        machine=f"{Ledger.__module__}:numbers",
         consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
         wrapper=wrapper_of(Path()),
     )
-    (node,) = cluster
+    for node in cluster if storage is None else ():
+        del node.settings["storage"]
+    acknowledged: list[str] = []
+
+    async def write(client, name: int) -> None:
+        for number in count():
+            with suppress(Offline, OutcomeUnknown):
+                await client.execute(Map.Insert(key := f"{name}/{number}", number))
+                acknowledged.append(key)
+            await asyncio.sleep(0.01)
+
+    async def more_writes() -> None:
+        goal = len(acknowledged) + 50
+        await until(lambda: len(acknowledged) > goal, TIMEOUT)
+
     async with AsyncExitStack() as stack:
         stack.push_async_callback(cluster.kill)
-        await start([(node, previous)])
-        config = str(node.data_dir.with_suffix(".toml"))
-        line = ["state", "show", "receipts", "none", "--config", config]
-        assert await asyncio.to_thread(main, line) == 5
-    assert "fetching a backup" in (errors := capsys.readouterr().err)
-    assert "has no row 'none'" in errors
+        await start((node, previous) for node in cluster)
+        client = Client(
+            cluster.network, bootstrap=cluster.addresses, key=cluster.key, machine=numbers()
+        )
+        await stack.enter_async_context(client)
+        async with asyncio.TaskGroup() as tasks:
+            writers = [tasks.create_task(write(client, name)) for name in range(4)]
+            first, second, third = cluster
+            for node, end in (first, first.kill), (second, second.stop), (third, third.kill):
+                await more_writes()
+                assert (node.data_dir / "sqlite.db").exists() is (storage is not None)
+                await end()
+                await start([(node, ROOT)])
+            await more_writes()
+            await cluster.kill()
+            for writer in writers:
+                writer.cancel()
+
+        # The rollback: the previous release must be told where the log is.
+        first.settings["storage"] = {"url": "sqlite"}
+        await start([(first, previous), (second, ROOT), (third, ROOT)])
+        await lead(cluster, first)
+        found = await asyncio.gather(*(client.query(Map.Get(key)) for key in acknowledged))
+        assert found == [int(key.partition("/")[2]) for key in acknowledged]

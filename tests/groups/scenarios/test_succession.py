@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
-from mosaik.groups import Consistency
+from mosaik.groups import Consistency, Observer
 from mosaik.machines import Counter
-from mosaik.services.status.problems import cluster
+from mosaik.replica import state
+from tests.groups.counters import voters
+from tests.services.status.reports import codes, report_with
 from tests.support.members import Member, Members
 
 
@@ -35,7 +37,7 @@ async def test_learner_awaits_a_dead_voters_place_unless_it_has_been_ready(
 async def test_spare_that_cannot_reach_a_live_voter_becomes_ready(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster, "_PROMOTION_TIMEOUT", 1.0)
+    monkeypatch.setattr(state, "_PROMOTION_TIMEOUT", 1.0)
     consensus = {"max_voters": 3, "dead_voter_timeout": 3, "heartbeat_interval": 0.3}
     _, voter, _ = await members.form(3, consensus=consensus)
     spare = await members.add()
@@ -71,3 +73,45 @@ async def test_restarted_majority_is_reported_everywhere_with_a_remedy_that_work
     await asyncio.gather(*(each.stop() for each in running))
     await asyncio.gather(*(each.start() for each in running))
     assert await survivor.group.query(Counter.Value(), Consistency.STRONG) == 0
+
+
+@pytest.mark.parametrize("storage", ["memory", "sqlite"])
+async def test_new_member_of_a_volatile_group_is_online_only_once_it_votes(
+    members: Members, storage: str
+) -> None:
+    """A promotion takes less than an election timeout here, so it precedes the removal of the old voter."""
+    await members.form(3, storage="memory", consensus={"dead_voter_timeout": 2})
+    for count, old in enumerate([*members], 1):
+        assert (await old.group.execute(Counter.Increment(1))).result == count
+        old.node.crash()
+        new = await members.start(storage=storage)
+        assert new.peer in voters(new.group)
+        assert len(voters(new.group)) == 3
+    assert await new.group.query(Counter.Value()) == 3
+
+
+@pytest.mark.parametrize(
+    ("storage", "consensus"),
+    [("memory", {"leadership": Observer()}), ("memory", {"max_voters": 3}), ("sqlite", {})],
+    ids=["observer", "beyond max_voters", "durable group"],
+)
+async def test_online_does_not_wait_for_a_vote(members: Members, storage: str, consensus) -> None:
+    await members.form(3, storage=storage, consensus={"max_voters": consensus.get("max_voters", 5)})
+    new = await members.start(consensus=consensus)
+    assert not new.group.when().voter().done()
+
+
+async def test_wait_for_a_vote_that_never_comes_ends(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(state, "_PROMOTION_TIMEOUT", 1.0)
+    consensus = {"max_voters": 3, "dead_voter_timeout": 3, "heartbeat_interval": 0.3}
+    _, voter, _ = await members.form(3, storage="memory", consensus=consensus)
+    spare = await members.add()
+    members.world.hub.partition([voter.node.peer], [spare.node.peer])
+    online = spare.join().when().online()
+    await report_with(spare.group, lambda it: "awaiting_vote" in codes(it))
+    assert spare.group.when().offline().done()
+    assert not online.done()
+    await online
+    assert "awaiting_vote" not in await remedies(spare)

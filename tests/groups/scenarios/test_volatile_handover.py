@@ -9,6 +9,7 @@ from mosaik.machines import Counter
 from tests.groups.counters import voters
 from tests.support.fakes import FakeStore, fast
 from tests.support.members import DISKLESS, Members, Settings
+from tests.support.probes import replica_of
 from tests.waiting import until
 
 
@@ -21,7 +22,8 @@ async def test_closing_sole_volatile_voter_waits_for_restarting_durable_learner(
     second = await members.add()
     memory = await first.start(storage=FakeStore(durable=False))
     await memory.execute(Counter.Increment(7))
-    learner = await second.start()
+    learner = second.join()
+    await replica_of(learner).state.online.until(bool)
     assert await learner.query(Counter.Value(), Consistency.STRONG) == 7
     assert voters(memory) == [first.peer]
     await second.stop()

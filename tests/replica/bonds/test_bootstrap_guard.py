@@ -68,7 +68,7 @@ async def test_nodes_without_log_wait_for_largest_bootstrap_expect(
         first.join(consensus=fast(bootstrap_expect=3)),
         (await add_node(members, first)).join(),
     ]
-    await until(lambda: "2 of the 3 nodes that a peer's bootstrap_expect" in caplog.text)
+    await until(lambda: "2 of 3 nodes are ready to vote, as a peer's" in caplog.text)
     assert not any(map(has_log, groups))
     groups.append((await add_node(members, first)).join())
     await asyncio.gather(*(group.when().voter() for group in groups))
@@ -362,7 +362,7 @@ async def test_explicit_bootstrap_expect_of_one_bootstraps_alone(
 
 @pytest.mark.parametrize(
     ("expect", "bootstrap", "warns"),
-    [(None, [], True), (None, ["nowhere"], False), (1, [], False), (1, ["nowhere"], True)],
+    [(None, [], False), (None, ["nowhere"], False), (1, [], False), (1, ["nowhere"], True)],
 )
 async def test_durable_node_warns_only_if_it_may_bootstrap_alone_by_mistake(
     members: Members,

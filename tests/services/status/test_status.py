@@ -193,7 +193,7 @@ async def test_node_waiting_for_bootstrap_says_how_many_nodes_have_met(members: 
     group = (await members.join(DISKLESS, consensus=fast(bootstrap_expect=3))).group
     report = await report_with(group, lambda each: each.log)
     assert (report.has_quorum, codes(report)) == (False, ["not_bootstrapped"])
-    assert "1 of the 3 expected nodes" in report.problems[0].message
+    assert "1 of 3 nodes are ready to vote" in report.problems[0].message
 
 
 async def test_report_of_failed_store_keeps_members_and_omits_error_text(members: Members) -> None:

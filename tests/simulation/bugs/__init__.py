@@ -6,6 +6,7 @@ detect it, and the correct code must pass the same seed.
 
 from tests.planting import registered
 from tests.simulation.bugs import (
+    bootstrap,
     consensus,
     coordination,
     exceptions,
@@ -30,6 +31,7 @@ __all__ = [
     "BUGS",
     "MIN_COMMANDS",
     "SimulatedBug",
+    "bootstrap",
     "consensus",
     "coordination",
     "exceptions",

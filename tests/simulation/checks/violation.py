@@ -59,6 +59,7 @@ class Property(StrEnum):
     INCARNATION_INCREASES = "Incarnation Never Decreases"
     SAFE_INCARNATION_END = "Replica Resets Only When Safe"
     DISJOINT_CLUSTERS = "Clusters Share No Initial Voter"
+    ONE_LIST_ONE_CLUSTER = "Nodes with One List Create One Cluster"
     DEAD_PROPOSAL = "Dead Proposal Never Bootstraps"
     ABANDONED_IS_EMPTY = "Abandoned Cluster Has No Commands"
     NO_ABANDON_CYCLE = "No Cycle of Abandoned Clusters"

@@ -1,6 +1,7 @@
 """A scripted fault: the nodes start in a partitioned network and bootstrap separate clusters.
 
-When the partitions heal, all clusters but one must be abandoned.
+When the partitions heal, all clusters but one must be abandoned. With `Scenario.lists_all`, a second
+cluster must never be bootstrapped.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ def run_split_bootstrap(world: World, clients: Clients) -> None:
             node.crash()
             world.scheduler.after(0.4, node.start)
         world.run_for(rng.uniform(0.2, 1.5))
+        _require_one_cluster(world)
         cluster_in_use = _send_command(world, clients, cluster_in_use)
     network.heal()
     while not _has_merged(world):
@@ -48,7 +50,19 @@ def run_split_bootstrap(world: World, clients: Clients) -> None:
         in_time = world.now < _SPLIT_SECONDS + _MERGE_TIMEOUT
         world.ledger.require(in_time, Property.LIVENESS, f"the clusters did not merge: {clusters}")
         world.run_for(0.5)
-    world.allows_solo_bootstrap = False
+        _require_one_cluster(world)
+    world.is_splitting = False
+    if world.scenario.lists_all:
+        world.ledger.counts["bootstraps without bootstrap_expect"] += 1
+
+
+def _require_one_cluster(world: World) -> None:
+    names = [each.name for each in world.ledger.clusters.values() if each.bootstrapped]
+    world.ledger.require(
+        len(names) <= 1 or not world.scenario.lists_all,
+        Property.ONE_LIST_ONE_CLUSTER,
+        f"nodes that list each other have bootstrapped {', '.join(names)}",
+    )
 
 
 def _send_command(world: World, clients: Clients, cluster_id: bytes) -> bytes:

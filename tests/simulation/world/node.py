@@ -360,7 +360,10 @@ class SimNode(MonitoredNode):
         transport = self._transport = SimTransport(
             self._context.network, loop, self.peer_id, self._address
         )
-        addresses = self._context.addresses[:_BOOTSTRAP_PEERS]
+        scenario = self._context.scenario
+        addresses = self._context.addresses[
+            : scenario.nodes if scenario.lists_all else _BOOTSTRAP_PEERS
+        ]
         discovery = DiscoveryService(
             self._secret,
             NETWORK_ID,
@@ -426,6 +429,7 @@ class SimNode(MonitoredNode):
         scenario = self._context.scenario
         is_manual = scenario.upgrades and self._context.rng.random() < _MANUAL_UPGRADE_RATE
         self.auto_upgrade = not is_manual
+        expect = 1 if scenario.split_bootstrap else scenario.initial_voters
         config = ConsensusConfig(
             heartbeat_interval=0.2,
             election_timeout=0.7,
@@ -434,7 +438,7 @@ class SimNode(MonitoredNode):
             forward_timeout=scenario.forward_timeout,
             query_timeout=1.0,
             read_lease=scenario.read_lease,
-            bootstrap_expect=1 if scenario.split_bootstrap else scenario.initial_voters,
+            bootstrap_expect=None if scenario.lists_all else expect,
             max_voters=scenario.max_voters,
             dead_voter_timeout=6.0,
             leadership=Observer() if self.observer else None,

@@ -55,7 +55,7 @@ class World(RunContext):
         client_processes: The processes that hold no replica, running or not.
         workers: The same for those that run beside a member, with `Scenario.witnesses`.
         steps: Total number of steps of all consensus cores.
-        allows_solo_bootstrap: Whether a node may currently bootstrap a cluster alone.
+        is_splitting: Whether the nodes are still in the partitioned start of `Scenario.split_bootstrap`.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class World(RunContext):
         self.client_processes: Final[list[SimClient]] = []
         self.workers: Final[list[SimClient]] = []
         self.steps = 0
-        self.allows_solo_bootstrap = self.scenario.split_bootstrap
+        self.is_splitting = self.scenario.split_bootstrap
         self._listener: Final = listener
         self._directory: Path | None = None
         self._limits: Final = {
@@ -146,7 +146,7 @@ class World(RunContext):
         on_disk = {
             node.disk.contents.hard_state.cluster_id for node in self.nodes if node.disk.contents
         }
-        if self.allows_solo_bootstrap:
+        if self.is_splitting:
             expect = 1
         elif any(clusters[cluster_id].bootstrapped for cluster_id in on_disk & clusters.keys()):
             expect = _NEVER_BOOTSTRAP
@@ -224,7 +224,7 @@ class _MonitoredCore(Consensus):
     def step(
         self, inputs: Sequence[Input], now: float, wall_ms: int, lease_now: float | None = None
     ) -> Effects:
-        if self._world.allows_solo_bootstrap:
+        if self._world.is_splitting and not self._world.scenario.lists_all:
             # This phase tests separate bootstraps, which the discovery gate would mostly prevent.
             inputs = [
                 BootstrapGate(spec=it.spec) if isinstance(it, BootstrapGate) else it

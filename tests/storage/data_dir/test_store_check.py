@@ -154,12 +154,9 @@ def test_reset_without_a_store_or_an_entry_is_an_error(node: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings(
-    "ignore:no store is configured:DeprecationWarning"
-)  # That is the mistake.
 def test_changed_url_is_refused_until_the_printed_copy(node: Path) -> None:
     add(node, "sqlite")
-    assert "memory" in refusal(node, None).found, "the store was removed from the configuration"
+    assert "memory" in refusal(node, "memory").found
     error = refusal(node, "lmdb", heartbeat_interval=0.011)  # The group id changes too.
     assert not (node / "lmdb").exists()
     run_remedy(error, "copy")
@@ -173,13 +170,10 @@ def test_changed_url_is_refused_until_the_printed_copy(node: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings(
-    "ignore:no store is configured:DeprecationWarning"
-)  # That is the mistake.
 def test_directory_without_its_manifest_starts_no_empty_log(node: Path) -> None:
     add(node, "sqlite")
     shutil.rmtree(node / "manifest")
-    for url in (None, "lmdb"):
+    for url in ("memory", "lmdb"):
         error = refusal(node, url, heartbeat_interval=0.011)  # The group id changes too.
         assert error.expected == str(node / "sqlite.db.watermark")
     assert add(node, "sqlite") == 2

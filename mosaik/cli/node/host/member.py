@@ -54,6 +54,7 @@ class _Supervised(Controls):
         )
         self.is_shutdown = False
         self.witness_files = launch.witness_files
+        self.has_random_port = launch.has_random_port
         self._launch: Final = launch
         self._notify: Final = notify
         self._reload_requested: Final = asyncio.Event()

@@ -28,6 +28,7 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
         reloads: Whether each edit of the code is deployed, as ``--reload`` asks.
         is_successor: Whether another member still runs. The new member then checks its code, and waits.
         witness_files: The directory that the members share with the command; see `mosaik.replica.witness`.
+        has_random_port: Whether the supervisor has picked the port in ``arguments``.
     """
 
     directory: str
@@ -36,6 +37,7 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
     reloads: bool
     is_successor: bool = False
     witness_files: LockedFiles | None = None
+    has_random_port: bool = False
 
 
 class Request(StrEnum):

@@ -128,6 +128,7 @@ def run_host(
             arguments=arguments,
             reloads=reloads,
             witness_files=witness_files,
+            has_random_port=not _configured_listen(config).port,
         )
         environ = os.environ | describe_node(config_file, arguments, witness_files)
         supervisor = _Supervisor(launch, requests, grace, config.storage.move_from)
@@ -140,9 +141,13 @@ def run_host(
     return status
 
 
+def _configured_listen(config: Config) -> HostPort:
+    return HostPort.parse(config.network.listen or "127.0.0.1:0")
+
+
 def _fixed_settings(config: Config) -> dict[str, str | None]:
     """Return the settings that no deploy changes: where the data is, and where the command connects."""
-    host, port = HostPort.parse(config.network.listen or "127.0.0.1:0")
+    host, port = _configured_listen(config)
     data_dir = config.network.data_dir
     return {
         "network.listen": str(HostPort(host, port or free_ports(1)[0])),

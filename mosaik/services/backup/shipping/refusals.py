@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from shlex import quote
 
+from mosaik._util.text import format_some
 from mosaik.errors import UnexpectedStore
-from mosaik.replica.bonds.bootstrap_guard import format_some
 from mosaik.replica.log.earlier_cluster import ADVICE
 from mosaik.services.backup.bucket.names import BackupObject, Chain
 

@@ -8,7 +8,7 @@ is as fit to lead, or to be restarted, as any other.
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from mosaik.replica.bonds.bootstrap_guard import format_some
+from mosaik._util.text import format_some
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.status.problems import members
 from mosaik.services.status.problems.texts import describe

@@ -1,21 +1,18 @@
 """The problems of the cluster: its quorum, leader and size, a split, a differing state, and catching up."""
 
-import asyncio
 from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
+from mosaik._util.text import format_some
 from mosaik.consensus import START_OVER, View
 from mosaik.encoding.digest import short
-from mosaik.replica.bonds.bootstrap_guard import format_some
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.status.problems.texts import describe
 from mosaik.services.status.reports import GroupReport, Problem
 
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
-#: Seconds beyond ``dead_voter_timeout`` within which a leader promotes a learner that is due.
-_PROMOTION_TIMEOUT: Final = 60.0
 
 TEXTS: Final = {
     "not_bootstrapped": (
@@ -83,7 +80,7 @@ TEXTS: Final = {
     ),
     "awaiting_vote": (
         "warning",
-        "This node is a learner that is due to become a voter.",
+        "This node is due to become a voter, or to take a dead voter's place.",
         "Wait before you stop another node. To replace a dead voter before dead_voter_timeout, run "
         "`mosaik member remove`.",
     ),
@@ -96,7 +93,8 @@ TEXTS: Final = {
         "critical",
         "The group is split into clusters that hold different commands: {clusters}.",
         "They cannot be merged. Stop the clients, back up each cluster, and choose one. Stop all nodes "
-        "of the others, run `mosaik log reset` on each, set bootstrap_expect, and start them again.",
+        "of the others, run `mosaik log reset` on each, list the chosen nodes under bootstrap, and "
+        "start them again.",
     ),
     "stranded": (
         "critical",
@@ -171,6 +169,16 @@ def _fenced(index: int) -> Problem:
     )
 
 
+def bootstrap_problem(running: RunningGroup, view: View) -> Problem:
+    """Return the problem of a node that belongs to no cluster yet."""
+    waiting = view.bootstrap_progress
+    if waiting is None or waiting.candidates >= waiting.expected:
+        return describe(TEXTS, "not_bootstrapped", progress="")
+    wait = running.guard.describe_wait(waiting)
+    found = describe(TEXTS, "not_bootstrapped", progress=f": {wait.reason}")
+    return replace(found, remedy=wait.remedy)
+
+
 def restore_problems(view: View) -> Iterator[Problem]:
     """Yield a problem while a restored cluster has too few members or voters to accept commands."""
     if not view.configuration.lacks_members:
@@ -219,17 +227,6 @@ def zone_problems(report: GroupReport) -> Iterator[Problem]:
         zone = max(zones, key=votes.count)
         if 2 * (count := votes.count(zone)) >= len(votes):
             yield describe(TEXTS, "zone_holds_quorum", zone=zone, count=count, voters=len(votes))
-
-
-def awaits_vote(running: RunningGroup) -> bool:
-    """Return True if this node should not count as ready yet, because it is waiting to become a voter.
-
-    The wait is limited, because the promotion may never come: this node may expect to replace a voter that
-    seems dead only because this node cannot reach it.
-    """
-    state = running.state
-    deadline = state.first_online_at + running.settings.dead_voter_timeout + _PROMOTION_TIMEOUT
-    return not state.has_been_ready and asyncio.get_running_loop().time() < deadline
 
 
 def catch_up_progress(report: GroupReport) -> str:

@@ -94,16 +94,13 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
     yield from cluster.stranded_problems(running, view)
     if view.suspects_loss:
         yield problem("majority_restarted")
-    if report.online and cluster.awaits_vote(running):
+    if report.online and not running.state.has_been_ready:
         yield problem("awaiting_vote")
     if view.leader is not None and not (report.members and view.bootstrapped):
         yield problem("catching_up", progress=cluster.catch_up_progress(report))
         return
     if not report.members:
-        waiting, progress = view.bootstrap_progress, ""
-        if waiting is not None and waiting.candidates < waiting.expected:
-            progress = f": {waiting.candidates} of the {waiting.expected} expected nodes have met"
-        yield problem("not_bootstrapped", progress=progress)
+        yield cluster.bootstrap_problem(running, view)
         return
     voters = [member for member in report.members if member.role == "voter"]
     available = [

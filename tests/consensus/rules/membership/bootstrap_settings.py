@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mosaik.consensus import BootstrapGate, Parameters
+from mosaik.consensus import BootstrapGate, BootstrapProgress, Parameters
 from mosaik.consensus.faults import volatile
 from mosaik.consensus.membership import (
     bootstrap,
     reconfigure,
 )
+from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import GroupSettings
-from tests.consensus.rules.helpers import core_of, do, feed, group
+from tests.consensus.rules.helpers import core_of, do, feed, group, voters
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, skips
+from tests.planting import bug, edits, replaces, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []
@@ -86,6 +87,75 @@ def isolated_replica_does_not_bootstrap_alone() -> None:
     assert core_of(transcript, 1).is_uninitialized
     do(transcript, "run 0.2")
     assert core_of(transcript, 1).is_bootstrap_committed
+
+
+def listing(transcript: Transcript, nodes: int, *numbers: int) -> None:
+    for number in numbers:
+        feed(transcript, number, BootstrapGate(nodes=nodes))
+
+
+@rule(
+    "a durable replica without `bootstrap_expect` waits for a majority of the nodes that it lists",
+    bug("it waits for no other node", returns(Core.least_candidates, 1)),
+    bug("it waits for half", returns(Core.least_candidates, 2)),
+    bug("it waits for all", returns(Core.least_candidates, 4)),
+)
+def majority_of_listed_nodes_bootstraps() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2")
+    listing(transcript, 4, 1, 2)
+    do(transcript, "bond all", "run 5")
+    assert core_of(transcript, 1).is_uninitialized
+    do(transcript, "node 3")
+    listing(transcript, 4, 3)
+    do(transcript, "bond all", "run 3")
+    assert voters(transcript, 1) == [1, 2, 3]
+
+
+@rule(
+    "a replica makes no proposal that is too small for the list of a peer",
+    bug("the peer does not state its number", returns(Core.least_voters, 1)),
+)
+def majority_of_a_peers_list_applies() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2")
+    listing(transcript, 5, 2)
+    do(transcript, "bond all", "run 10")
+    core = core_of(transcript, 1)
+    assert (core.is_uninitialized, core.me.incarnation) == (True, 0)
+    assert bootstrap.progress(core) == BootstrapProgress(2, 3, may_join=False, is_own=False)
+
+
+@rule(
+    "a majority of the list must meet even if fewer may vote, and it does not raise `max_voters`",
+    bug("all that have met vote", returns(Core.least_voters, 2)),
+    bug("only the voters must meet", returns(Core.least_candidates, 1)),
+)
+def majority_beyond_max_voters_meets() -> None:
+    transcript = Transcript()
+    transcript.scenario = replace(transcript.scenario, max_voters=1)
+    do(transcript, "node 1")
+    listing(transcript, 3, 1)
+    do(transcript, "run 5")
+    assert bootstrap.progress(core_of(transcript, 1)) == BootstrapProgress(1, 2, may_join=False)
+    do(transcript, "node 2")
+    listing(transcript, 3, 2)
+    do(transcript, "bond all", "run 5")
+    assert voters(transcript, 2) == [1]
+
+
+@rule(
+    "the list does not count for a volatile replica, an observer, or beside a `bootstrap_expect`",
+    bug("it counts", returns(Core.least_candidates, 2)),
+)
+def list_counts_only_for_durable_default() -> None:
+    for options, is_set in ("volatile", False), ("", True):
+        transcript = Transcript()
+        transcript.scenario = replace(transcript.scenario, restored=is_set)
+        do(transcript, f"node 1 {options}", "node 2 observer")
+        listing(transcript, 3, 1, 2)
+        do(transcript, "bond all", "run 2")
+        assert voters(transcript, 1) == [1]
 
 
 @rule(

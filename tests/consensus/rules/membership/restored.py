@@ -6,13 +6,14 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from mosaik.consensus import Accepted, Refused, Submit
+from mosaik.consensus import Accepted, EventKind, Refused, Submit
 from mosaik.consensus.membership import reconfigure
+from mosaik.consensus.membership.restored import update_wait
 from mosaik.primitives.membership import Configuration
 from tests.consensus.rules.helpers import consensus_of, core_of, do, voters
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import Bug, bug, edits, returns
+from tests.planting import Bug, bug, edits, returns, wraps
 from tests.simulation.core.restore import restore
 
 __all__: list[str] = []
@@ -106,3 +107,29 @@ def wait_outlasts_last_ordinary_member() -> None:
     do(transcript, "run 3", "leave 1", "run 5")
     assert voters(transcript, 2) == [2]
     assert "until it has 3 durable members" in refusal(transcript, 2)
+
+
+def without_list(update):
+    def ignoring(core):
+        core.parameters = structs.replace(core.parameters, lists_peers=False)
+        return update(core)
+
+    return ignoring
+
+
+@rule(
+    "without `bootstrap_expect`, a restored node waits for a second voter if it lists peers",
+    bug("the list is ignored", wraps(update_wait, without_list)),
+)
+def restored_node_that_lists_peers_waits() -> None:
+    for lists_peers in False, True:
+        transcript = Transcript()
+        do(transcript, "node 1", "crash 1")
+        node = transcript._one("1")
+        node.parameters = structs.replace(node.parameters, lists_peers=lists_peers)
+        restore(transcript.ledger, node)
+        do(transcript, "start 1", "run 2")
+        assert ("until it has 2 durable members" in refusal(transcript)) is lists_peers
+    assert [each.kind for _, each in transcript.events].count(EventKind.AWAITING_MEMBERS) == 1
+    do(transcript, "node 2", "bond all", "run 2")
+    assert (voters(transcript, 1), refusal(transcript)) == ([1, 2], "")

@@ -1,0 +1,27 @@
+"""Bugs in the bootstrap of nodes that set no `bootstrap_expect`."""
+
+from __future__ import annotations
+
+from mosaik.consensus.state.core import Core
+from tests.planting import returns
+from tests.simulation import Property, Scenario
+from tests.simulation.bugs.bug import bug
+
+__all__ = []
+
+_SPLIT_START = Scenario(
+    nodes=5,
+    split_bootstrap=True,
+    lists_all=True,
+    faults={},
+    clients=1,
+    seconds=2.0,
+    min_commands=0,
+    min_faults=0,
+)
+
+
+@bug(Property.ONE_LIST_ONE_CLUSTER, seeds=20, scenario=_SPLIT_START)
+def two_of_five_listed_nodes_bootstrap(patch):
+    """A node waits for one peer instead of a majority of its list."""
+    returns(Core.least_candidates, 2).plant(patch)
