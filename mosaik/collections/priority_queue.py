@@ -59,7 +59,7 @@ class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
     @property
     def capacity(self) -> int | None:
         """The largest number of entries, or None if there is no limit."""
-        return self._contents.capacity
+        return self._replica.machine.visible.capacity
 
     def __contains__(self, key: object) -> bool:
         return self._keys.probe(key) in self._contents.rows

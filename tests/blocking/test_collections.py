@@ -9,6 +9,7 @@ import pytest
 
 from mosaik.blocking import Dict, Network, Set, Vec
 from mosaik.collections import OpenOptions
+from mosaik.errors import QueryOffline
 from tests.blocking.support import ALONE, KEY
 
 OPTIONS: Final[OpenOptions] = {"key": KEY, "consensus": ALONE}
@@ -51,6 +52,21 @@ def test_dict_matches_a_dict_also_with_none_as_a_value(network: Network) -> None
             ("pop", 5, "absent"),
             *[("__delitem__", "a")] * 2,
         )
+
+
+def test_reads_raise_until_the_state_is_loaded(network: Network) -> None:
+    with Dict.reader(network, "no writer", str, int, **OPTIONS) as ours:
+        for read in (
+            len,
+            list,
+            dict,
+            lambda it: it.get("a"),
+            lambda it: "a" in it,
+            lambda it: it.version,
+        ):
+            with pytest.raises(QueryOffline, match="has not loaded its state"):
+                read(ours)
+        assert "not loaded" in repr(ours)
 
 
 def test_vec_matches_a_list(network: Network) -> None:

@@ -10,6 +10,8 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
+from operator import attrgetter, contains
 from pathlib import Path
 from typing import Any, assert_type
 
@@ -35,12 +37,14 @@ from mosaik.errors import (
     GroupTerminated,
     Offline,
     OutOfRange,
+    QueryOffline,
     Rejected,
     StorageMismatch,
 )
 from mosaik.machines import ApplyContext
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
+from mosaik.replica.apply import applier
 from mosaik.tickets import Hs256, Jwt
 from mosaik.transport import MemoryHub
 from tests.support.fakes import KEY, fast
@@ -96,6 +100,46 @@ async def test_pending_wait_does_not_keep_dropped_collection_running(wait: str) 
         await until(running.task.done)
         (outcome,) = await asyncio.gather(pending, return_exceptions=True)
         assert wait == "offline" or "last handle was garbage collected" in str(outcome)
+
+
+async def test_every_read_raises_until_the_state_is_loaded(node: Network) -> None:
+    users, items = Dict.writer(node, "d", str, int, **ALONE), Vec.writer(node, "v", int, **ALONE)
+    tags, cell = Set.writer(node, "s", int, **ALONE), Cell.writer(node, "c", int, **ALONE)
+    once = Once.writer(node, "o", int, **ALONE)
+    queue = PriorityQueue.writer(node, "q", int, str, int, capacity=3, **ALONE)
+    handles = [users, items, tags, cell, once, queue]
+    reads = [
+        *(partial(read, it) for it in handles for read in (len, bool, attrgetter("version"))),
+        *(partial(iter, it) for it in (users, users.values(), users.items(), items, tags, queue)),
+        *(
+            partial(contains, it, key)
+            for it, key in [(users, "a"), (items, 1), (tags, 1), (queue, "a")]
+        ),
+        *(partial(it.get, key) for it, key in [(users, "a"), (items, 0), (queue, "a")]),
+        *(partial(reversed, it) for it in (items, queue)),
+        *(cell.get, once.get, queue.get_min, queue.get_max, partial(items.count, 1)),
+    ]
+    for read in reads:
+        with pytest.raises(QueryOffline, match=r"has not loaded its state.*online\(\)"):
+            read()
+    assert (repr(users), queue.capacity) == ("<Dict 'd' not loaded>", 3)
+    await asyncio.gather(*(it.when().online() for it in handles))
+    for read in reads:
+        read()
+
+
+async def test_waits_see_no_state_in_the_middle_of_a_replay(
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = await members.add(directory=tmp_path)
+    async with Cell.writer(member.network, "c", int, storage="sqlite", **ALONE) as cell:
+        for value in range(20):
+            await cell.set(value)
+    monkeypatch.setattr(applier, "SLICE", 0)  # One command in each iteration of the loop.
+    async with Cell.writer(member.network, "c", int, storage="sqlite", **ALONE) as cell:
+        updated = cell.when().updated()
+        value, version = await asyncio.gather(cell.wait(), updated)
+        assert (value, version) == (19, cell.version)
 
 
 async def test_reader_is_an_observer_that_follows_the_writer(

@@ -256,8 +256,10 @@ async def test_collection_gains_the_remembered_state_without_a_quorum(members: M
     await members.stop()
     await members[0].open()
     alone = open_users(members[0])
-    assert len(alone) == 0
-    await until(lambda: alone.get("ada") == 1)
+    with pytest.raises(QueryOffline, match="has not loaded its state"):
+        alone.get("ada")
+    await alone.when().reaches(0)
+    assert alone.get("ada") == 1
     await alone.close()
 
 
