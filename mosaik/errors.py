@@ -442,8 +442,8 @@ class ImportStopped(GroupError):
 class ResultUnavailable(GroupError):
     """The command was applied, but its result cannot be returned.
 
-    Either the call is a retry and the group no longer has the first result, or the result cannot be sent. A
-    command that was rejected raises `RejectionUnavailable` instead.
+    Either the call is a retry and the group no longer has the first result, or the result cannot be sent or
+    copied. A command that was rejected raises `RejectionUnavailable` instead.
 
     Attributes:
         index: The log index at or before which the command was applied.

@@ -8,7 +8,7 @@ from uuid import UUID
 from msgspec import Meta, Struct, msgpack, structs
 
 from mosaik import Digest
-from mosaik.machines import ApplyContext, Command, Query, StateMachine
+from mosaik.machines import ApplyContext, Command, Query, StateMachine, copies_state
 
 Side = Literal["buy", "sell"]
 Positive = Annotated[int, Meta(gt=0)]
@@ -76,8 +76,9 @@ class OrderBook(StateMachine[Order, Waiting, Sequence[Fill | Order]]):
         return fills
 
     def query(self, query: Waiting) -> list[Order]:
-        return list(self.queues[query.side])
+        return self.queues[query.side]
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         # Commands continue after the first yield, so copy both queues before it.
         for queue in [list(queue) for queue in self.queues.values()]:

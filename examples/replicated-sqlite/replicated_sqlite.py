@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from mosaik import Digest
-from mosaik.machines import ApplyContext, LogId, StateMachine
+from mosaik.machines import ApplyContext, LogId, StateMachine, copies_state
 
 #: Errors of the statement itself, which are equal on all nodes. Others, such as a full disk, are not.
 STATEMENT_ERRORS = {
@@ -119,6 +119,7 @@ class Database(StateMachine[Sql, Sql, Result]):
             empty.execute("CREATE TABLE last_applied (term, log_index, checksum)")
             empty.backup(self.db)
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         copy = self.path.with_suffix(".snapshot")
         with closing(self.connect()) as reader:

@@ -17,6 +17,7 @@ from mosaik.machines.map import Map, string_map
 from mosaik.primitives.hard_state import LogId
 from mosaik.state_machine.noop import NoOp
 from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.concurrent_snapshots import copies_state
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.events import Event
 from mosaik.state_machine.protocol.state_machine import Hasher, StateMachine
@@ -59,6 +60,7 @@ __all__ = [
     "TaskRun",
     "backfill",
     "command",
+    "copies_state",
     "query",
     "register_type",
     "string_map",

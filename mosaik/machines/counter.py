@@ -9,6 +9,7 @@ from blake3 import blake3
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.concurrent_snapshots import copies_state
 from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
 from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, StateMachine
 
@@ -75,6 +76,7 @@ class Counter(StateMachine[_Increment | _Reset, _Value, int]):
     def reset(self) -> None:
         self._value = 0
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         return [_value_codec.encode(self._value)]
 

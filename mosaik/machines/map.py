@@ -19,8 +19,9 @@ from mosaik.encoding.type_info import find_unhashable
 from mosaik.errors import CodecError, ConfigError, InvalidRequest
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.concurrent_snapshots import copies_state
 from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
-from mosaik.state_machine.protocol.internals import Internals, default_internals
+from mosaik.state_machine.protocol.internals import Internals, default_internals, inherits_results
 from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.state_machine.values.segmented_dict import SegmentedDict
 
@@ -208,7 +209,10 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
 
     def _mosaik_internals(self) -> Internals:
         is_plain = self._is_plain and type(self).apply is Map[K, V].apply
-        return default_internals(self)._replace(apply_plain=self._insert_all if is_plain else None)
+        return default_internals(self)._replace(
+            apply_plain=self._insert_all if is_plain else None,
+            shares_results=not inherits_results(self, Map),
+        )
 
     def _insert_all(self, commands: Iterable[MapCommand[K, V]]) -> list[V | None]:
         """Apply the leading inserts among ``commands``, and return their results.
@@ -291,6 +295,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     def reset(self) -> None:
         self._items.clear()
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         # A shallow view is enough: stored values are replaced, never modified or handed out.
         pairs = encode_items(self._items.frozen_items(), self._pair_type)

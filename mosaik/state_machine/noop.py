@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.concurrent_snapshots import copies_state
 from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
 from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine
 
@@ -37,6 +38,7 @@ class NoOp(StateMachine[None, None, None]):
     def reset(self) -> None:
         """Do nothing."""
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         """Return no chunks."""
         return ()

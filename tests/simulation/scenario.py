@@ -157,6 +157,7 @@ class Scenario:
             into batches as a heavy one does.
         snapshot_entries: Mean number of entries between two snapshots. Each node draws its own policy
             around it, and a few take none. If it is 0, no node takes snapshots.
+        lazy_snapshots: The map's snapshot reads the live state, so that commands must wait for it.
         forward_timeout: How long a node waits for a leader before it gives up on a command.
         split_bootstrap: Start with a partitioned network, and allow any node to bootstrap alone.
         quorum_loss: Destroy data on a majority of the voters. The group must then stop serving
@@ -198,6 +199,7 @@ class Scenario:
     tail_entries: int = 16_384
     small_batches: bool = False
     snapshot_entries: int = 0
+    lazy_snapshots: bool = False
     forward_timeout: float = 1.0
     split_bootstrap: bool = False
     quorum_loss: bool = False

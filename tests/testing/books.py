@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import msgspec
 
 from mosaik import Digest, Rejected, Since
-from mosaik.machines import ApplyContext, LogId, StateMachine
+from mosaik.machines import ApplyContext, LogId, StateMachine, copies_state
 
 
 class Side(Enum):
@@ -110,6 +110,7 @@ class ReversesQueues(Book):
 
 
 class ReadsLiveState(Book):
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         levels = list(self.levels.items())  # The queues are not copied.
         yield pickle.dumps((b"", self.traders))

@@ -7,7 +7,7 @@ from typing import Any
 
 from replicated_sqlite import Database, Result, Sql
 
-from mosaik.machines import ApplyContext
+from mosaik.machines import ApplyContext, copies_state
 
 
 class Observed(Database):
@@ -28,6 +28,7 @@ class Observed(Database):
         self.note("reset")
         super().reset()
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         self.note("snapshot")
         return super().snapshot()

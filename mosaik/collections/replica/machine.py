@@ -26,6 +26,7 @@ from mosaik.encoding.chunks import decode_items, encode_items, require_end
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.concurrent_snapshots import copies_state
 from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, StateMachine
 
 #: The result of any command. Sessions store results in snapshots, so the type must be complete.
@@ -130,6 +131,7 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
         self._contents = self._create()
         self._publish()
 
+    @copies_state
     def snapshot(self) -> Iterator[bytes]:
         contents = self._contents
         chunks = encode_items(contents.frozen_rows())

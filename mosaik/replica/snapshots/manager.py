@@ -12,7 +12,7 @@ due. It starts at most one job at a time:
   the machine is whole again. `Restorer` does the work.
 * **Taking** captures the state between two commands, writes it while further commands are applied,
   and only then asks the core to record it and prune the log. Members take their snapshots at the same
-  index where they can, so that `digests` can compare them.
+  index where they can, so that `digests` can compare them. `drain` says when a capture pauses commands.
 * **Hashing** captures the state only for `digests`, and writes nothing.
 * **Cleaning** deletes the files that the `Inventory` no longer needs.
 * **A checkpoint** of a state in memory comes last; see `page_files`.
@@ -27,7 +27,7 @@ was cancelled leaves the applier suspended, so the next open log starts with ano
 
 import asyncio
 from collections.abc import AsyncIterable, Callable, Coroutine
-from contextlib import aclosing, closing
+from contextlib import aclosing
 from typing import Any, Final, Protocol
 
 from mosaik._util.logging import get_logger
@@ -48,6 +48,7 @@ from mosaik.replica.port import CorePort
 from mosaik.replica.sessions.session_table import SessionImage
 from mosaik.replica.snapshots import contents
 from mosaik.replica.snapshots.digests import StateDigests
+from mosaik.replica.snapshots.drain import Drainer
 from mosaik.replica.snapshots.inventory import RECORD_TIMEOUT, Inventory, index_of
 from mosaik.replica.snapshots.policy import SnapshotPolicy
 from mosaik.replica.snapshots.restore import Restorer
@@ -99,6 +100,7 @@ class SnapshotManager:
         self._applier = host.applier
         self.policy: Final = policy
         self.digests: Final = StateDigests(port, host.machine, policy)
+        self.drainer: Final = Drainer(host.applier)
         self._loop = asyncio.get_running_loop()
         self.inventory: Inventory | None = None
         self.restorer: Final = Restorer(port, host, self)
@@ -453,7 +455,7 @@ class SnapshotManager:
                 self.digests.hasher,
                 self._port.isolation,
             )
-            with closing(capture):
+            async with capture.isolated(self.drainer):
                 async for _ in capture.chunks():
                     pass
         except Exception as error:  # noqa: BLE001 - as in `_take`
@@ -705,9 +707,8 @@ class SnapshotManager:
             )
             if self.page_files is not None:  # The log may be pruned beyond the last checkpoint.
                 self.page_files.want_checkpoint()
-            with closing(capture):
-                async with aclosing(capture.chunks()) as chunks:
-                    snapshot = await inventory.archive.write(last, metadata, chunks)
+            async with capture.isolated(self.drainer), aclosing(capture.chunks()) as chunks:
+                snapshot = await inventory.archive.write(last, metadata, chunks)
             if self.purge_index:
                 inventory.has_garbage = True  # In case that it is corrupt.
                 await inventory.archive.verify(snapshot)

@@ -33,7 +33,7 @@ import logging
 import os
 import shutil
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -422,9 +422,11 @@ class PageFiles:
             header=msgspec.msgpack.encode(header),
             pins=pins,
         )
-        with closing(capture):
-            async with aclosing(self._then_sync(capture, file)) as synced:
-                checkpoint = await archive.write(last, metadata, synced)
+        async with (
+            capture.isolated(self._snapshots.drainer),
+            aclosing(self._then_sync(capture, file)) as synced,
+        ):
+            checkpoint = await archive.write(last, metadata, synced)
         self._last_size = capture.size
         self._state_size = 0 if self.has_rows else capture.machine_size
         await self._replace(file, checkpoint, pins)

@@ -128,6 +128,6 @@ async def _write_snapshot(
     last, metadata = applier.whole_position()
     metadata = replace(metadata, cluster_id=log.hard_state.cluster_id)
     capture = Capture(applier.machine, applier.sessions.export(), isolation=applier.isolation)
-    with closing(capture):
+    with closing(capture):  # The applier has stopped, so the chunks may be taken at any pace.
         async with aclosing(capture.chunks()) as chunks:
             return await archive.write(last, metadata, chunks)

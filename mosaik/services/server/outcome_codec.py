@@ -7,7 +7,7 @@ from typing import Any, Final
 from mosaik import errors
 from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec, PlainCodec
-from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
+from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError, ResultUnavailable
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.replica.calls.encoded_result import EncodedAnswer, EncodedResult
 from mosaik.services.server.wire import MAX_PAYLOAD
@@ -73,6 +73,8 @@ class OutcomeCodec:
         is_encoded = type(result) is EncodedResult or type(result) is EncodedAnswer
         data = result.encoded if is_encoded else (self._plain or self._results).encode(result)
         if not data:
+            if isinstance(result, ResultUnavailable):  # The replica could not even copy it.
+                raise CodecError(str(result.__cause__))
             problem = self._results.describe_problem(result)
             raise CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")
         if len(data) > limit:

@@ -14,6 +14,7 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.primitives.position import Cursor
 from mosaik.state_machine.protocol.calls import preview
+from mosaik.state_machine.protocol.concurrent_snapshots import is_concurrent
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.isolation import Isolation
 from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine
@@ -45,8 +46,9 @@ def assert_snapshot_equivalent(
 
     Each snapshot is restored into an empty machine and into one that has a state already. The check
     compares the attributes, the results of the queries and of the later commands, and the final
-    state. It also reads each snapshot as late as a node may: the first chunk at once, and the rest
-    after all later commands. Define `__getstate__` to leave out attributes such as caches.
+    state. If `snapshot` is declared with `copies_state`, it also reads each snapshot as late as a
+    node may: the first chunk at once, and the rest after all later commands. Define
+    `__getstate__` to leave out attributes such as caches.
 
     Args:
         factory: Returns a new machine on each call.
@@ -130,7 +132,7 @@ class Script:
         for version in range(2, self._version + 1):
             machine.migrate(version)
         for index in range(1, count + 1):
-            _modify(self._apply(machine, index))
+            self._apply(machine, index)
         return machine
 
     def changes_state(self) -> bool:
@@ -152,7 +154,6 @@ class Script:
         for index in range(cut + 1, self.length + 1):
             name, result = self._names[index - 1], self._apply(machine, index)
             seen[name] = _describe(name, result)
-            _modify(result)
         return seen | self._observe(machine, " after the last command")
 
     def _apply(self, machine: _Machine, index: int) -> Any:
@@ -219,8 +220,10 @@ def _check_cut(script: Script, cut: int) -> None:
     require_same(source, "snapshot() modifies the machine")
     require_same(restore(chunks, 0), "snapshot() or restore() loses part of the state")
     require_same(restore(chunks, script.length), "restore() keeps part of the previous state")
+    if not is_concurrent(source.snapshot):
+        return
 
-    problem = "snapshot() does not copy the state before its first chunk"
+    problem = "snapshot() does not copy the state before its first chunk, despite @copies_state"
     source = script.machine_after(cut)
     remaining = iter(source.snapshot())
     chunks = _take(islice(remaining, 1))
@@ -241,15 +244,6 @@ def _take(chunks: Iterator[object]) -> list[bytes]:
             raise SnapshotDiffers(f"snapshot() must yield bytes, not {type(chunk).__name__}")
         taken.append(chunk)
     return taken
-
-
-def _modify(result: Any) -> None:
-    """Empty a result that is a mutable container, as its caller might.
-
-    If the machine or a snapshot still shares that object, the later comparisons then find a difference.
-    """
-    if type(result) in (list, dict, set, bytearray):
-        result.clear()
 
 
 def _describe(name: str, value: Any) -> tuple[str, str]:

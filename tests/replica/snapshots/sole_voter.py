@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from mosaik.admin.force_new import plan
 from mosaik.admin.force_new.apply import apply_plan
-from mosaik.machines import ApplyContext, Counter
+from mosaik.machines import ApplyContext, Counter, copies_state
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.support.fakes import fast
 from tests.support.members import AnyGroup, AnyMachine, Members, Settings
@@ -62,6 +62,7 @@ class Probe(Counter):
         self.applied += 1
         return super().apply(command, context)
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         yield from super().snapshot()
         self.in_snapshot()

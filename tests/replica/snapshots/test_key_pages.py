@@ -17,7 +17,7 @@ from mosaik.cli import main
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.config import MIN_ROW_MEMORY
 from mosaik.errors import GroupTerminated, OutcomeUnknown, ResultUnavailable, TooManyKeys
-from mosaik.machines import ApplyContext, Counter, KeyValue
+from mosaik.machines import ApplyContext, Counter, KeyValue, copies_state
 from mosaik.machines.key_value import Put
 from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.hard_state import LogId
@@ -231,6 +231,7 @@ async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(
     await caller.write(member, 20)
     snapshot, running, overlaps = Counter.snapshot, list[Counter](), list[bool]()
 
+    @copies_state
     def alone(machine: Counter) -> Iterator[bytes]:
         overlaps.append(bool(running))
         running.append(machine)
@@ -242,6 +243,22 @@ async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(
         await member.group.snapshot()
         await settle(member)
     assert overlaps == [False, False]
+
+
+async def test_commands_wait_for_a_checkpoint_that_reads_the_live_state(
+    members: Members, caller: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = await members.start(of_kind("StateMachine"))
+    await caller.write(member, 20)
+    snapshot, paused = Counter.snapshot, list[bool]()
+
+    def undeclared(machine: Counter) -> Iterator[bytes]:
+        yield from snapshot(machine)
+        paused.append(applier_of(member.group).is_paused)
+
+    monkeypatch.setattr(Counter, "snapshot", undeclared)
+    await checkpoint(member)
+    assert set(paused) == {True}
 
 
 async def test_durable_machine_resumes_with_the_keys_of_a_checkpoint(

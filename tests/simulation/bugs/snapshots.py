@@ -15,6 +15,7 @@ from mosaik.machines import Map
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.replica.requests.outcomes import InFlight
 from mosaik.replica.sessions.session_table import SessionImage, SessionTable
+from mosaik.replica.snapshots import contents
 from mosaik.replica.snapshots.transfer import SnapshotTransfers
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
@@ -41,6 +42,15 @@ LEADER_RETURNS_TO_SNAPSHOT = Scenario(
     network=NetworkQuality(delay_seconds=(0.02, 0.04)),
     snapshot_entries=2,
     forward_timeout=6.0,
+)
+#: Frequent snapshots of a machine that does not copy its state first.
+LAZY_SNAPSHOTS = Scenario(
+    seconds=15.0,
+    min_commands=0,
+    min_faults=0,
+    faults={"crash": 3.0},
+    snapshot_entries=10,
+    lazy_snapshots=True,
 )
 
 
@@ -128,6 +138,12 @@ def snapshot_is_not_isolated_from_later_commands(patch: pytest.MonkeyPatch) -> N
         yield from snapshot(machine)
 
     patch.setattr(Map, "snapshot", late_snapshot)
+
+
+@bug(*WRONG_STATE, seeds=10, scenario=LAZY_SNAPSHOTS)
+def commands_are_applied_while_snapshot_reads_the_state(patch: pytest.MonkeyPatch) -> None:
+    """A generator that has not declared a copy is treated as if it had."""
+    patch.setattr(contents, "is_concurrent", lambda _: True)
 
 
 @bug(Property.DURABLE_SNAPSHOT, seeds=5)

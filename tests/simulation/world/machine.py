@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
 
 from mosaik.errors import Rejected
-from mosaik.machines import ApplyContext, Map
+from mosaik.machines import ApplyContext, Map, copies_state
 from mosaik.state_machine.protocol.internals import Internals
 from tests.simulation.checks.reference_map import REJECTED_KEY
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version
 
-__all__ = ["FLAWED_KEY", "RecordingMap", "VersionedMap"]
+__all__ = ["FLAWED_KEY", "LazyMap", "RecordingMap", "VersionedMap"]
 
 #: The key of the commands that raise unless the code is fixed.
 FLAWED_KEY: Final = "flawed"
@@ -70,6 +70,7 @@ class RecordingMap(Map[str, int]):
         self.restored, self.contexts = ContextSummary(), []
         super().reset()
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         self._on_snapshot()
         summary = msgspec.msgpack.encode(self.restored.extended(self.contexts))
@@ -81,6 +82,17 @@ class RecordingMap(Map[str, int]):
         self.contexts = []
         super().restore(remaining)
         self._on_restore()
+
+
+class LazyMap(RecordingMap):
+    """A map whose snapshot reads the live state after its first chunk."""
+
+    def snapshot(self) -> Iterator[bytes]:
+        yield b""
+        yield from super().snapshot()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        super().restore(islice(chunks, 1, None))
 
 
 class VersionedMap(RecordingMap):
@@ -109,6 +121,7 @@ class VersionedMap(RecordingMap):
         self.migrations = []
         super().reset()
 
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         return chain([bytes(self.migrations)], super().snapshot())
 

@@ -38,7 +38,7 @@ from tests.simulation.world.context import RunContext
 from tests.simulation.world.disk import SimDisk
 from tests.simulation.world.key_value import RecordingKeyValue
 from tests.simulation.world.loop import VirtualLoop
-from tests.simulation.world.machine import RecordingMap, VersionedMap
+from tests.simulation.world.machine import LazyMap, RecordingMap, VersionedMap
 from tests.simulation.world.network import SimTransport, address_of
 from tests.simulation.world.patches import EPOCH_MS
 from tests.simulation.world.snapshots import SimSnapshotStore
@@ -418,7 +418,8 @@ class SimNode(MonitoredNode):
 
     def _create_map(self) -> RecordingMap:
         if not self._context.scenario.upgrades:
-            return RecordingMap(self.record_machine, self._on_restore)
+            cls = LazyMap if self._context.scenario.lazy_snapshots else RecordingMap
+            return cls(self.record_machine, self._on_restore)
         return VersionedMap(self.release.version, self.record_machine, self._on_restore)
 
     def _consensus_config(self) -> ConsensusConfig:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.machines import ApplyContext, Map
+from mosaik.machines import ApplyContext, Map, copies_state
 from mosaik.testing import SnapshotDiffers, assert_snapshot_equivalent
 
 COMMANDS = [Map.Insert("b", [1]), Map.Insert("a", [2]), Map.Insert("b", [3]), Map.Insert("c", [4])]
@@ -70,7 +70,7 @@ class Drains(Lists):
         return chunks
 
 
-class CopiesLate(Lists):
+class ReadsLate(Lists):
     def snapshot(self) -> Iterable[bytes]:
         yield b"header"
         yield from super().snapshot()
@@ -79,7 +79,14 @@ class CopiesLate(Lists):
         super().restore(list(chunks)[1:])
 
 
+class CopiesLate(ReadsLate):
+    @copies_state
+    def snapshot(self) -> Iterable[bytes]:
+        return super().snapshot()
+
+
 class IteratesLiveState(Lists):
+    @copies_state
     def snapshot(self) -> Iterable[bytes]:
         chunks = list(super().snapshot())
         self._items._shared.clear()  # so that writes modify the segment that is being iterated
@@ -91,7 +98,7 @@ class IteratesLiveState(Lists):
         super().restore(filter(None, chunks))
 
 
-class HandsOutReplacedValue(Lists):
+class ReturnsItsState(Lists):
     def _result(self, value: list[int] | None) -> Any:
         return value
 
@@ -113,13 +120,17 @@ class YieldsText(Lists):
         (Drains, r"snapshot\(\) modifies the machine"),
         (CopiesLate, "does not copy the state before its first chunk"),
         (IteratesLiveState, "does not copy the state.*changed size during iteration"),
-        (HandsOutReplacedValue, "does not copy the state before its first chunk"),
         (YieldsText, "must yield bytes, not str"),
     ],
 )
 def test_check_reports_planted_bug(machine: type[Lists], message: str) -> None:
     with pytest.raises(SnapshotDiffers, match=message):
         assert_snapshot_equivalent(machine, COMMANDS)
+
+
+@pytest.mark.parametrize("machine", [ReadsLate, ReturnsItsState])
+def test_check_passes_what_a_node_makes_safe(machine: type[Lists]) -> None:
+    assert_snapshot_equivalent(machine, COMMANDS, [Map.Get("b")], snapshots=3)
 
 
 def test_check_passes_correct_machine_and_refuses_empty_input() -> None:
