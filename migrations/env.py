@@ -13,8 +13,11 @@ from mosaik.errors import MosaikError
 from mosaik.storage import StorageURL, skip_mosaik_tables
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.backends.sql.postgres import postgresql
+from mosaik.storage.backends.sql_tables import guard
 from mosaik.storage.backends.sql_tables.schema import (
+    REVISIONS,
     metadata,
+    revision,
     sqlite_metadata,
     stores,
     version_table_name,
@@ -24,6 +27,8 @@ from mosaik.storage.server_url import SERVERS, normalize
 
 
 def is_own(name: str | None, type_: str, parent_names: object) -> bool:
+    if type_ == "table" and str(name).startswith(guard.NAME):  # It belongs to no revision.
+        return False
     return type_ != "table" or not skip_mosaik_tables(name, type_, parent_names)
 
 
@@ -62,6 +67,9 @@ def print_sql(dialect: str, schema: str = "") -> None:
         if dialect == "mysql":
             context.execute("SET SESSION default_storage_engine = InnoDB")
         context.run_migrations()
+        if dialect != "sqlite":
+            for statement in guard.script(dialect):
+                context.execute(statement)
 
 
 def run_on_server(url: StorageURL) -> None:
@@ -73,6 +81,9 @@ def run_on_server(url: StorageURL) -> None:
         return
     with plugin.migrating(url, options) as connection:
         migrate(connection)
+        # A command without a destination, such as `current` or `check`, only reads.
+        if "destination_rev" in context.get_context().opts and revision(connection) in REVISIONS:
+            guard.add(connection)
 
 
 def run_command() -> None:

@@ -3,6 +3,10 @@
 from typing import Final
 
 _TABLES: Final = (
+    "mosaik_do_not_drop_meta",
+    "mosaik_do_not_drop_rows",
+    "mosaik_do_not_drop_stores",
+    "mosaik_do_not_drop_version",
     "mosaik_entries",
     "mosaik_meta",
     "mosaik_rows",

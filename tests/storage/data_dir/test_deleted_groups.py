@@ -161,7 +161,10 @@ def test_store_may_be_removed_after_its_last_group_was_deleted(node: Path) -> No
 def test_tables_on_a_server_may_be_dropped_after_the_last_group_was_deleted(
     node: Path, fresh: ServerUnderTest
 ) -> None:
+    from tests.storage.backends.sql.application import remove_guard
+
     delete(node, fresh.base)
+    remove_guard(fresh)
     tables = (
         f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{fresh.space}'"
     )

@@ -14,7 +14,7 @@ import pytest
 from mosaik.errors import StorageError, StorageUnavailable
 from mosaik.storage import Change, open_storage, skip_mosaik_tables
 from mosaik.storage.backends.sqlite.database import REVISION as SQLITE_REVISION
-from tests.docs.pages import DOCS, files
+from tests.docs.pages import files
 from tests.replica.snapshots.sole_voter import ONE, running
 from tests.storage.support import PEER, entries, identity
 
@@ -28,9 +28,14 @@ from alembic.migration import MigrationContext
 from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError
 
+from tests.storage.backends.sql.application import (
+    PAGE,
+    connect,
+    documented_sql,
+    remove_guard,
+    run_generated_migration,
+)
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
-
-PAGE = DOCS / "how-to" / "share-a-database.md"
 
 
 @pytest.fixture(autouse=True)
@@ -63,9 +68,8 @@ def account(server: ServerUnderTest) -> str:
 
 
 def grants(server: ServerUnderTest) -> list[str]:
-    postgres, mariadb = re.findall(r"```sql\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    block: str = postgres if server.kind.name == "postgres" else mariadb
-    return block.replace("raft", server.space).replace("app;", account(server)).splitlines()
+    lines = documented_sql(server, "Create the tables as an administrator")
+    return [each.replace("raft", server.space).replace("app;", account(server)) for each in lines]
 
 
 def alembic(url: str, name: str, *arguments: str, **options: Any) -> str:
@@ -94,11 +98,12 @@ async def test_node_runs_with_documented_grants_on_tables_made_by_alembic(
     fresh: ServerUnderTest, role: str, sql: bool, tmp_path: Path
 ) -> None:
     script = alembic(fresh.base, "upgrade", "head", sql=sql)
-    with engine_of(fresh).connect() as connection:
+    with connect(fresh) as connection:
         for statement in script.split(";")[:-1]:
             connection.exec_driver_sql(statement)
     assert "(head)" in alembic(fresh.base, "current")
     alembic(fresh.base, "check")
+    assert run_generated_migration(fresh) == []
     for grant in grants(fresh):
         fresh.execute(grant)
     for count in 1, 2:
@@ -140,19 +145,39 @@ def test_role_that_cannot_create_tables_is_told_to_run_alembic(
         open_storage(role, peer=PEER)
 
 
-def engine_of(server: ServerUnderTest, **arguments: str) -> sa.Engine:
-    url = sa.make_url(server.base).set(drivername=server.kind.driver, query=arguments)
-    return sa.create_engine(url, poolclass=sa.NullPool, isolation_level="AUTOCOMMIT")
+@pytest.mark.slow
+def test_role_that_cannot_add_the_guard_runs_on_until_an_administrator_adds_it(
+    fresh: ServerUnderTest, role: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def warns() -> bool:
+        caplog.clear()
+        with closing(open_storage(role, peer=PEER)) as store:
+            log = store.log(identity())
+            log.append(entries(1, log.last_id))
+            alembic(fresh.base, "current")  # This needs the lock for migrations.
+            alembic(fresh.base, "check")
+        return "could not guard" in caplog.text
+
+    alembic(fresh.base, "upgrade", "head")
+    remove_guard(fresh)
+    for grant in grants(fresh):
+        fresh.execute(grant)
+    assert not warns()
+    fresh.execute("CREATE TABLE alembic_version (version_num varchar(32))")
+    if fresh.kind.name != "postgres":
+        fresh.execute(f"GRANT SELECT ON {fresh.space}.* TO {account(fresh)}")
+    assert warns()
+    alembic(fresh.base, "upgrade", "head")
+    assert not warns()
+    assert run_generated_migration(fresh) == []
 
 
 @pytest.mark.slow_variants
-def test_autogenerate_drops_the_tables_only_without_the_filter(
+def test_autogenerate_proposes_to_drop_the_tables_only_without_the_filter(
     fresh: ServerUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path = {"options": f"-csearch_path={fresh.space}"} if fresh.kind.name == "postgres" else {}
-
     def dropped(**options: Any) -> set[str]:
-        with engine_of(fresh, **path).connect() as connection:
+        with connect(fresh) as connection:
             context = MigrationContext.configure(connection, opts=options)
             changes = compare_metadata(context, sa.MetaData())
         return {each.name for kind, each in changes if kind == "remove_table"}
@@ -162,5 +187,6 @@ def test_autogenerate_drops_the_tables_only_without_the_filter(
     open_storage(fresh.base, peer=PEER).close()
     assert "skip_mosaik_tables" in caplog.text
     documented = re.findall(r"^\| `(\w+)`", PAGE.read_text(), re.MULTILINE)
-    assert dropped() == {*documented, "mosaik_tiles"}
+    guard = re.findall(r"mosaik_do_not_drop_\w+", " ".join(documented_sql(fresh, "The guard")))
+    assert dropped() == {*documented, *guard, "mosaik_tiles"}
     assert dropped(include_name=skip_mosaik_tables) == {"mosaik_tiles"}

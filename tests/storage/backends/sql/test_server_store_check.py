@@ -12,6 +12,7 @@ from tests.storage.durability.restarts import add, refusal, run_remedy
 
 pytest.importorskip("sqlalchemy")
 
+from tests.storage.backends.sql.application import remove_guard
 from tests.storage.backends.sql.servers import ServerUnderTest
 
 pytestmark = pytest.mark.slow
@@ -29,6 +30,7 @@ def test_dropped_tables_are_refused_until_the_printed_reset(
     own: ServerUnderTest, tmp_path: Path
 ) -> None:
     assert add(tmp_path, own.base) == 1
+    remove_guard(own)
     tables = f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{own.space}'"
     for (table,) in own.execute(tables):
         own.execute(f"DROP TABLE {table}")

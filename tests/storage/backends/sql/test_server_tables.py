@@ -16,6 +16,7 @@ pytest.importorskip("sqlalchemy")
 
 from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
+from tests.storage.backends.sql.application import remove_guard
 from tests.storage.backends.sql.servers import ServerUnderTest
 
 pytestmark = pytest.mark.slow
@@ -57,6 +58,7 @@ def test_open_completes_interrupted_table_creation(
 ) -> None:
     """Some servers commit each CREATE TABLE separately. The revision is written last."""
     open_storage(fresh.url(tmp_path), peer=PEER).close()
+    remove_guard(fresh)
     for name in TABLES[:made]:
         fresh.execute(f"DELETE FROM {name}")
     for name in TABLES[made:]:
@@ -68,6 +70,7 @@ def test_open_refuses_and_keeps_filled_tables_without_a_revision(
     fresh: ServerUnderTest, tmp_path: Path
 ) -> None:
     assert_store_works(fresh, tmp_path)
+    remove_guard(fresh)
     fresh.execute("DROP TABLE mosaik_version")
     with pytest.raises(StorageUnavailable, match="without a schema version"):
         open_storage(fresh.url(tmp_path), peer=PEER)
@@ -98,6 +101,7 @@ def test_open_refuses_table_without_transactions(fresh: ServerUnderTest, tmp_pat
     if fresh.kind.name == "postgres":
         pytest.skip("PostgreSQL has only transactional tables")
     open_storage(fresh.url(tmp_path), peer=PEER).close()
+    remove_guard(fresh)
     fresh.execute("ALTER TABLE mosaik_rows ENGINE=MyISAM")
     with pytest.raises(StorageUnavailable, match="ALTER TABLE mosaik_rows ENGINE=InnoDB"):
         open_storage(fresh.url(tmp_path), peer=PEER)
