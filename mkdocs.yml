@@ -31,7 +31,7 @@ plugins:
       handlers:
         python:
           options:
-            extensions: [tests/docs/blocking_members.py, tests/docs/stability_labels.py]
+            extensions: [tests/docs/blocking_members.py]
             filters: public
             inherited_members: true
             merge_init_into_class: true
@@ -111,8 +111,8 @@ nav:
       - faq.md
       - glossary.md
   - Reference:
-      - reference/api/index.md
       - Python API:
+          - reference/api/index.md
           - reference/api/groups.md
           - reference/api/network.md
           - reference/api/client.md
@@ -123,7 +123,6 @@ nav:
           - reference/api/errors.md
           - reference/api/testing.md
           - reference/api/conformance.md
-      - Provisional Python API:
           - reference/api/blocking.md
           - reference/api/collections.md
           - reference/api/coordination.md

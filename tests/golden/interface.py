@@ -1,8 +1,6 @@
 """Lists the public names with their signatures, the commands with their options, and the settings.
 
 Signatures are read from the source, so that the list is the same on every version of Python.
-Each name, command and setting is labelled as stable or provisional. So are the provisional members of a
-stable class.
 """
 
 from __future__ import annotations
@@ -15,6 +13,7 @@ from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, get_args
 
 import click
@@ -22,46 +21,36 @@ import msgspec
 
 from mosaik.cli.app import cli
 from mosaik.config import Config
-from tests.golden.stability import (
-    is_provisional_member,
-    public_names,
-    stable_commands,
-    stable_names,
-    stable_settings,
-)
+from tests.docs.pages import DOCS
 
 __all__ = ["list_commands", "list_names", "list_settings"]
 
 
-def _labelled(text: str, *, is_stable: bool) -> str:
-    return f"{text}  # {'stable' if is_stable else 'provisional'}"
+def _public_names() -> dict[str, Any]:
+    """Return all that `mosaik` exports or the API reference shows, by dotted path."""
+    pages = "".join(page.read_text() for page in (DOCS / "reference" / "api").glob("*.md"))
+    found: dict[str, Any] = {}
+    for path in sorted({"mosaik", *re.findall(r"::: (\S+)", pages)}):
+        if inspect.ismodule(value := resolve_name(path)):
+            found |= {f"{path}.{name}": getattr(value, name) for name in sorted(value.__all__)}
+        else:
+            found[path] = value
+    return found
 
 
 def list_names() -> Iterator[str]:
     """Yield every exported name, and then the definition of each class and function among them."""
-    public, stable = public_names(), stable_names()
-    for name in sorted(public, key=lambda name: name not in stable):
-        yield _labelled(name, is_stable=name in stable)
+    public = _public_names()
+    yield from public
     described: set[int] = set()
     for name, value in public.items():
         if id(value) not in described and (node := _definition_of(value)) is not None:
             described.add(id(value))
-            header, *members = _describe(node)
+            yield from ("", name, *_describe(node))
             for base in getattr(value, "__mro__", ())[1:]:
-                # What a stable class inherits is stable, even if its base class is not.
-                paths = [path for path, each in public.items() if base is each]
-                is_listed = any(path in stable or name not in stable for path in paths)
+                is_listed = any(base is each for each in public.values())
                 if not is_listed and (inherited := _definition_of(base)):
-                    members += _describe_members(inherited.body)
-            yield from ("", _labelled(name, is_stable=name in stable), header)
-            yield from map(_label_member, members) if name in stable else members
-
-
-def _label_member(line: str) -> str:
-    method = re.search(r"def (\w+).* -> (.*)", line)
-    found = method or re.search(r"(?:self\.)?(\w+)(: .*|)", line)
-    assert found is not None, line
-    return _labelled(line, is_stable=False) if is_provisional_member(*found.groups()) else line
+                    yield from _describe_members(inherited.body)
 
 
 @cache
@@ -127,11 +116,8 @@ def list_commands(command: click.Command = cli, path: str = "mosaik") -> Iterato
     shown = [each for each in command.params if not getattr(each, "hidden", False)]
     arguments = [each.opts[0].upper() for each in shown if isinstance(each, click.Argument)]
     options = [name for each in shown for name in (*each.opts, *each.secondary_opts)]
-    usage = " ".join([path, *arguments, *sorted(name for name in options if name.startswith("-"))])
-    if not isinstance(command, click.Group):
-        yield _labelled(usage, is_stable=path in stable_commands())
-    else:
-        yield usage
+    yield " ".join([path, *arguments, *sorted(name for name in options if name.startswith("-"))])
+    if isinstance(command, click.Group):
         context = click.Context(command)
         for name in sorted(command.list_commands(context)):
             child = command.get_command(context, name)
@@ -144,10 +130,8 @@ def list_settings(of: Any = Config, path: str = "") -> Iterator[str]:
     if isinstance(of, type) and issubclass(of, msgspec.Struct):
         for field in msgspec.structs.fields(of):
             key = path + field.encode_name
-            inner = list(list_settings(field.type, f"{key}."))
-            yield from (
-                [key, *inner] if inner else [_labelled(key, is_stable=key in stable_settings())]
-            )
+            yield key
+            yield from list_settings(field.type, f"{key}.")
     else:
         for argument in get_args(of):
             yield from list_settings(argument, path)

@@ -58,12 +58,12 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         key: The fingerprint, in hex, of the newest group key that it has proved to this node, or None
             if it is not connected.
         backend: The scheme of its store's URL, such as ``"lmdb"``, or else the name of its `Storage`
-            class. None if it has not said, or if its store is closed. Provisional.
-        log_bytes: The member's `LogReport.size`, or None if unknown. Provisional.
+            class. None if it has not said, or if its store is closed.
+        log_bytes: The member's `LogReport.size`, or None if unknown.
         unconnected: The peer ids, in hex, of the voters to which it has no connection, even if only for a
-            moment. Empty if it has not said. Provisional.
+            moment. Empty if it has not said.
         is_foreign: True if its node now holds the log of another cluster, so that it does not count for
-            this one. Provisional.
+            this one.
     """
 
     peer: str
@@ -106,7 +106,7 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
         shared_with: The ids, in hex, of the other members whose logs are on the same server. They
             fail together with this one.
         size: The bytes that the store took when it was last measured, for all groups that share it. None
-            if it cannot tell, or has only just opened. Provisional.
+            if it cannot tell, or has only just opened.
     """
 
     url: str

@@ -21,7 +21,7 @@ class AcknowledgedCommandLost(AssertionError):
     """An acknowledged command is missing from a log, or a different command is at its index.
 
     Attributes:
-        indexes: The indexes of the missing commands, where they are known. Provisional.
+        indexes: The indexes of the missing commands, where they are known.
     """
 
     indexes: frozenset[int] = frozenset()
