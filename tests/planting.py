@@ -5,7 +5,8 @@ A bug consists of one or more changes to the library, which last for one test:
 * `returns`, `skips`, `replaces` and `wraps` attach to a whole function, method or property by name. Prefer
   them: they survive any change to that function's body.
 * `edits` replaces a piece of source text within one function. It is for a single clause or statement that
-  has no name of its own. It raises `LookupError` if the text no longer matches.
+  has no name of its own. It raises `LookupError` if the text no longer matches. Add one only in
+  ``tests/consensus``.
 * `Patches` takes a function that makes any other change through `pytest.MonkeyPatch`.
 """
 
