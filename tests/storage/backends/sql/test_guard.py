@@ -159,7 +159,7 @@ engine.unregister()
 """
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def previous(tmp_path_factory):
     require_previous()
     return install(tmp_path_factory.mktemp("previous"), PREVIOUS)
