@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from blake3 import blake3
 
+import mosaik
 from mosaik.errors import ConfigError
 from mosaik.groups import GroupKey
 from mosaik.primitives.ids import PeerId
@@ -52,6 +54,45 @@ def test_empty_or_zero_secret_is_refused(make: Any) -> None:
         make("")
     with pytest.raises(ConfigError, match="zero"):
         GroupKey.from_secret("00" * 32)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda text: text[1:],
+        lambda text: f"{text[:20]}a{text[20:]}",
+        lambda text: f'"{text}"',
+        lambda text: f"'{text}'\r\n",
+        lambda text: f'"{text[1:]}',
+        lambda text: f"{text}\\n",
+    ],
+    ids=["shorter", "longer", "quoted", "from an env file", "both", "escaped"],
+)
+def test_damaged_key_is_refused_and_the_printed_remedy_keeps_the_key_of_that_text(
+    damage: Any,
+) -> None:
+    first = GroupKey.generate()
+    for key in (first, first.successor(), first.successor().keys[0]):
+        text = damage(key.reveal())
+        with pytest.raises(ConfigError, match="copy the key again") as refusal:
+            GroupKey.from_secret(text)
+        assert key.reveal()[1:17] not in str(refusal.value)
+        remedy = str(refusal.value).rpartition(" ")[2]
+        kept = eval(remedy, {"mosaik": mosaik, "text": text})
+        assert GroupKey.from_secret(kept) == GroupKey(blake3(text.encode()).digest())
+
+
+@pytest.mark.parametrize(
+    "text", ["correct horse", '"quoted words"', "ab" * 16, "ab" * 31, "ab" * 64, "ab" * 32 + "/1"]
+)
+def test_other_text_is_hashed_into_a_key(text: str) -> None:
+    assert GroupKey.from_secret(text) == GroupKey(blake3(text.encode()).digest())
+
+
+def test_quoted_credential_is_not_hashed_into_a_key() -> None:
+    credential = GroupKey.generate().issue("app", role="read")
+    with pytest.raises(ConfigError, match="holds a client's credential"):
+        GroupKey.from_secret(f'"{credential.reveal()}"')
 
 
 def test_from_validator_depends_only_on_signature() -> None:
