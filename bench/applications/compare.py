@@ -152,6 +152,7 @@ async def _start_applications(
                 options,
             ],
             log=directory / f"{number}.log",
+            environ={"MOSAIK_ASSUME_DISK": "1"},  # The benchmark may run in a container.
         )
         for number in range(PROCESSES)
     ]

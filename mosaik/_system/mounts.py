@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-#: With the value 1, every file system counts as a disk. It is for tests, whose data need not last.
+#: With the value 1, every file system counts as a disk. It is for trials and tests, whose data need not last.
 ASSUME_DISK_VARIABLE: Final = "MOSAIK_ASSUME_DISK"
 
 _MOUNTS: Final = Path("/proc/self/mountinfo")

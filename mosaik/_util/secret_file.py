@@ -18,6 +18,7 @@ import msgspec
 from mosaik._system.files import open_file
 from mosaik._system.permissions import ListedAccess, ModeAccess, read_access
 from mosaik._system.syncs import sync_output_directory, write_synced
+from mosaik._util.given_paths import check_path, refuse_secret
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
@@ -47,6 +48,7 @@ class KeyFile:
     def __init__(
         self, path: str | Path, what: str, *, limit: int, allow_group_access: bool | None = None
     ) -> None:
+        check_path(path, f"the {what} file")
         self._path = Path(path)
         self._name = f"the {what} file {path}"
         try:
@@ -54,6 +56,8 @@ class KeyFile:
                 self._access: Final = read_access(file.fileno())
                 self.content: Final = file.read(limit + 1)
         except (OSError, ValueError) as error:  # ValueError: a null byte in the path
+            # A program may have joined the key to a directory.
+            refuse_secret(self._path.name, f"the {what} file", base=self._path.parent)
             reason = getattr(error, "strerror", None) or error
             raise ConfigError(f"{self._name} cannot be read: {reason}") from None
         if len(self.content) > limit:
@@ -151,6 +155,7 @@ def holds_credential(path: str | Path) -> bool | None:
 
 def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0o600) -> None:
     """Create a file durably, or raise `ConfigError` and leave no new file behind. This call blocks."""
+    check_path(path, f"the {what} file")
     try:
         descriptor = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
         try:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mosaik._system.fs import is_file
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
-from mosaik.config import PATH_VARIABLE, Config
+from mosaik.config import PATH_VARIABLE, Config, read_config
 from mosaik.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -31,9 +31,14 @@ def find_config(path: str | None) -> str | None:
     return path or os.environ.get(PATH_VARIABLE)
 
 
-def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
-    """Load the configuration from a file, the environment and command-line arguments."""
-    config = Config.load(find_config(path), arguments=arguments)
+def load_config(path: str | None, arguments: dict[str, Any], *, is_node: bool = False) -> Config:
+    """Load the configuration from a file, the environment and command-line arguments.
+
+    A node refuses every variable that lacks its section. Other commands use only some of the settings, and
+    call `refuse_bare_variables` for those.
+    """
+    load = Config.load if is_node else read_config
+    config = load(find_config(path), arguments=arguments)
     storage = config.storage
     allow_local_stores([(storage.url and storage.full_url()) or "", storage.move_from or ""])
     return config

@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from mosaik._system.files import open_file
+from mosaik._util.given_paths import check_path
 from mosaik.admin.force_new.apply import apply_plan, identify_store
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes, plan_to_bytes
 from mosaik.admin.force_new.shipped import compare_with_backup
@@ -201,6 +202,7 @@ def _require_distinct_urls(urls: tuple[str, ...]) -> None:
 @contextmanager
 def _reserve_file(path: Path) -> Generator[None]:
     """Create an empty file for the block to fill, and remove it if the block fails."""
+    check_path(path, "--output")
     if path.name == "-":
         raise ConfigError(
             "the plan must be written to a file; name one with -o, and add --json to print it"

@@ -17,7 +17,15 @@ import msgspec
 
 from mosaik._system.locked_files import LockedFiles
 from mosaik._util.secret_file import holds_credential
-from mosaik.config import PATH_VARIABLE, Config, names_credential, without_group_keys
+from mosaik.client.settings import CLIENT_SETTINGS
+from mosaik.config import (
+    PATH_VARIABLE,
+    Config,
+    names_credential,
+    read_config,
+    refuse_bare_variables,
+    without_group_keys,
+)
 from mosaik.errors import ConfigError
 from mosaik.transport.address import HostPort
 
@@ -103,20 +111,26 @@ def load_client_config(path: str | os.PathLike[str] | None) -> Config:
     If ``MOSAIK_CONFIG`` was set for the child process alone, it is treated like ``path``, because it may name
     a credential with fewer rights, or another cluster.
     """
+    config = _read_client_config(path)
+    refuse_bare_variables(config, CLIENT_SETTINGS)
+    return config
+
+
+def _read_client_config(path: str | os.PathLike[str] | None) -> Config:
     if not has_parent_node():
-        return Config.load(path)
+        return read_config(path)
     node = _read_parent_node()
     named = path or os.environ.get(PATH_VARIABLE)
     if named and not _is_file_of(node, os.fspath(named)):
         is_restricted = names_credential(named) is not False
-        return Config.load(named, environ=without_group_keys(os.environ) if is_restricted else None)
+        return read_config(named, environ=without_group_keys(os.environ) if is_restricted else None)
     arguments = dict(node.arguments) if path is None else {}
     file = path or node.config_file
     variable = os.environ.get(_KEY_VARIABLE)
     is_chosen = variable and (variable != node.inherited_key or holds_credential(variable))
     if is_chosen or (file and names_credential(file)):
         arguments.pop("group.key_file", None)
-    return Config.load(file, arguments=arguments)
+    return read_config(file, arguments=arguments)
 
 
 def is_restricting(path: str | os.PathLike[str]) -> bool:

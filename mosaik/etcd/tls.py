@@ -10,6 +10,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from mosaik._util.given_paths import refuse_secret
 from mosaik.config import EtcdSection
 from mosaik.errors import ConfigError
 from mosaik.primitives.session_header import MAX_NAME
@@ -116,6 +117,8 @@ def _load_context(settings: EtcdSection) -> ssl.SSLContext | None:
     for name in settings.clients:
         if not 0 < len(name.encode()) <= MAX_NAME:
             raise ConfigError(f"[etcd.clients] {name!r}: use a name of 1 to {MAX_NAME} bytes")
+    for path in (certificate, key, authority or ""):
+        refuse_secret(path, "each TLS file of [etcd]")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION
     # gRPC clients offer only h2. Others, such as curl, offer both and must stay on HTTP/1.1.

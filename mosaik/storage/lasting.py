@@ -1,18 +1,19 @@
 """Checks of whether a store's files survive a reboot and the replacement of the node's container.
 
 A store that syncs every write still loses its logs with the file system that holds them. The node's status
-reports a file system that is known to be temporary. Moving a log to another store requires more, because it
-deletes the old copy: the new location must be known to be persistent. For a path outside the data directory,
-neither is known. It may be on a volume, or below a mount point whose volume was forgotten. The functions
-block.
+reports a file system that is known to be temporary, and `mosaik node` creates no log there. Moving a log to
+another store requires more, because it deletes the old copy: the new location must be known to be persistent.
+For a path outside the data directory, neither is known. It may be on a volume, or below a mount point whose
+volume was forgotten. The functions block.
 """
 
 from contextlib import suppress
 from pathlib import Path
 
 from mosaik._system.fs import is_dir
-from mosaik._system.mounts import ephemeral_file_system
+from mosaik._system.mounts import ASSUME_DISK_VARIABLE, ephemeral_file_system
 from mosaik.errors import ConfigError
+from mosaik.storage.contract import Capability
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.server_url import SERVERS
 from mosaik.storage.url import StorageURL
@@ -24,6 +25,34 @@ def ephemeral_place(store: EngineStore) -> str:
         if (path := _local_path(store)) is not None:
             return ephemeral_file_system(path if is_dir(path) else path.parent)
     return ""
+
+
+def require_lasting_place(store: EngineStore, data_dir: Path | None) -> None:
+    """Raise `ConfigError` if a durable store that is about to get a new log is on a temporary file system.
+
+    Raise it also where `require_lasting_directory` does.
+    """
+    if Capability.KILL_SAFE in store.describe().capabilities:
+        _refuse(f"the store {store.url}", ephemeral_place(store))
+        require_lasting_directory(data_dir)
+
+
+def require_lasting_directory(data_dir: Path | None) -> None:
+    """Raise `ConfigError` if the data directory is on a temporary file system.
+
+    Wherever a log is, it is of no use without the node's key and the snapshots in that directory.
+    """
+    if data_dir is not None:
+        _refuse(f"the data directory {data_dir}", ephemeral_file_system(data_dir))
+
+
+def _refuse(what: str, place: str) -> None:
+    if place:
+        raise ConfigError(
+            f"{what} is on {place}, where a reboot or a new container erases it, so no log was created; "
+            "mount a volume there, or choose a path on a disk. For a trial whose data may be lost, set "
+            f"{ASSUME_DISK_VARIABLE}=1"
+        )
 
 
 def doubt_about_place(store: EngineStore, data_dir: Path) -> str:

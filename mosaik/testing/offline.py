@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from mosaik._util.urls import mask_url
 from mosaik.admin.snapshots import SnapshotFiles
-from mosaik.config import Config
+from mosaik.config import read_config
 from mosaik.encoding.codec import Codec
 from mosaik.errors import ConfigError, InvalidSnapshot
 from mosaik.primitives.encryption import read_keys, using_keys
@@ -66,7 +66,7 @@ def read_log(
         CorruptEntry: An entry is corrupt or missing.
         InvalidSnapshot: The snapshot is corrupt or missing, or does not cover the pruned entries.
     """
-    keys = read_keys(Config.load().storage.key_files() if key_files is None else key_files)
+    keys = read_keys(read_config().storage.key_files() if key_files is None else key_files)
     identity = Identity.in_directory(Path(data_dir))
     try:
         with using_keys(keys, as_found=True):

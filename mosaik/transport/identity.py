@@ -18,6 +18,7 @@ from mosaik._system.file_lock import FileLock, LockHeld
 from mosaik._system.files import open_file
 from mosaik._system.fs import HeldDirectory, exists, make_private_directory
 from mosaik._system.syncs import sync_output_directory, write_synced
+from mosaik._util.given_paths import check_path
 from mosaik._util.logging import get_logger
 from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
@@ -83,6 +84,7 @@ class Identity:
             ConfigError: The directory is in use or cannot be created, or its key file is corrupt
                 or readable by other users.
         """
+        check_path(path, "the data directory", is_data_dir=True)
         directory = Path(path).absolute()
         try:
             directory.parent.mkdir(parents=True, exist_ok=True)
@@ -180,6 +182,7 @@ def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> Secr
 
 def write_key_file(path: Path, secret: SecretKey) -> None:
     """Atomically create a key file. It has mode 0600 from the start."""
+    check_path(path, "the key file")
     # The name is random because a killed process with the same pid may have left its temporary
     # file.
     temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(8)}")

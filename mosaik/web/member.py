@@ -9,7 +9,7 @@ from typing import Final, Generic, TypeVar
 from mosaik._util.secret_file import holds_credential
 from mosaik.client import Client
 from mosaik.client.parent_node import has_parent_node, is_restricting
-from mosaik.config import PATH_VARIABLE, Config, names_credential
+from mosaik.config import PATH_VARIABLE, names_credential, read_config
 from mosaik.errors import ConfigError
 from mosaik.groups import Group
 from mosaik.network import Network
@@ -119,7 +119,7 @@ class Member(Generic[C, Q, R]):
 
 
 def _has_credential(path: str | os.PathLike[str] | None) -> bool:
-    key_file = Config.load(path).group.key_file
+    key_file = read_config(path).group.key_file
     return key_file is not None and bool(holds_credential(key_file))
 
 

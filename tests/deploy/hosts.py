@@ -106,7 +106,8 @@ class Host:
             drop += ["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
         return subprocess.Popen(
             [*enter, directory, *drop, *command],
-            env={**environment, "PATH": _PATH},
+            # The host's disk is a temporary directory, which may be on tmpfs.
+            env={**environment, "PATH": _PATH, "MOSAIK_ASSUME_DISK": "1"},
             text=True,
             **options,
         )

@@ -77,7 +77,7 @@ class Project:
 
     def start(self, command: str) -> subprocess.Popen[bytes]:
         path = os.pathsep.join([str(Path(sys.executable).parent), os.defpath])
-        environ = {"PATH": path, "HOME": str(self.directory)}
+        environ = {"PATH": path, "HOME": str(self.directory), "MOSAIK_ASSUME_DISK": "1"}
         # uvicorn abandons a reload if a new worker needs more than 5 s to start.
         environ["UVICORN_TIMEOUT_WORKER_HEALTHCHECK"] = str(TIMEOUT)
         environ["MOSAIK_CLIENTS__TIMEOUT"] = str(CALL_TIMEOUT)

@@ -95,6 +95,7 @@ class FakeNode:
         self.peer = self.secret.peer
         self.key_uses = KeyUses()
         self.has_bad_ticket_file = False
+        self.needs_lasting_log = False
         self.witness_files: WitnessFiles | None = None
         self.badges: Badges = _Credulous(self.peer)
         self.network_id = world.network
@@ -125,6 +126,9 @@ class FakeNode:
 
     def accept(self, protocol: str, handler: Callable[[Link], Any]) -> None:
         self._handlers[protocol] = handler
+
+    def refuse_bare_variables(self, names: Collection[str]) -> None:
+        pass
 
     def entry(self) -> SignedPeerEntry:
         return self._entry.sign(self.secret)

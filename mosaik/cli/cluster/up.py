@@ -18,6 +18,7 @@ from mosaik._system.mounts import ASSUME_DISK_VARIABLE
 from mosaik._system.ports import free_ports
 from mosaik._system.processes import start_process
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
+from mosaik._util.given_paths import check_path
 from mosaik.cli.output import format_table, print_lines
 from mosaik.client.operator import Operator
 from mosaik.client.settings import read_settings
@@ -80,6 +81,7 @@ def up(nodes: int, directory: Path | None, etcd: bool) -> None:
     with ExitStack() as cleanup:
         if directory is None:
             directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="mosaik-")))
+        check_path(directory, "the cluster's directory")
         directory.mkdir(parents=True, exist_ok=True)
         if any(directory.iterdir()):
             raise ConfigError(f"{directory} is not empty; the cluster needs a directory of its own")

@@ -104,7 +104,7 @@ def node(
 
             gc.enable()
             return run_host(command, config_file, arguments, reloads=options["reload"])
-        load = partial(load_config, config_file, arguments)
+        load = partial(load_config, config_file, arguments, is_node=True)
         click.get_current_context().call_on_close(partial(setattr, CodeFiles, "of_process", None))
         controls = SignalControls(load, find_config(config_file))
         with controls.reloads:

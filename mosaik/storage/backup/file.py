@@ -13,6 +13,7 @@ from mosaik._system.files import open_movable
 from mosaik._system.fs import exists, is_dir
 from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.gil import sharer_of
+from mosaik._util.given_paths import check_path
 from mosaik._util.loops import io_executor, run_io
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable
@@ -24,6 +25,7 @@ def backup_path(location: str | os.PathLike[str], peer: bytes) -> Path:
     """Return the absolute ``location`` if it names a file, or a new name in it if it is a directory."""
     if "://" in os.fspath(location):
         raise ConfigError("a backup is written to a local file; name one, and upload it afterwards")
+    check_path(location, "the backup's path")
     target = Path(location).absolute()
     if target.name == "-":
         raise ConfigError(
@@ -43,6 +45,7 @@ async def write_backup(
     The file appears complete and synced, or not at all. Until then it has a temporary name; see
     `mosaik._system.drafts`.
     """
+    check_path(path, "the backup's path")
     partial = draft_of(path)
     sharer = sharer_of(asyncio.get_running_loop())
     sharer.begin()  # aiofiles writes in threads.

@@ -73,6 +73,7 @@ from mosaik.storage.framework.format.watermark import Watermark
 from mosaik.storage.framework.log import GroupLog, LogHost
 from mosaik.storage.framework.pool import Store
 from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.lasting import require_lasting_directory
 from mosaik.storage.location import location_of, same_location, shown_location
 from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import normal_url, open_storage, probe_storage
@@ -134,10 +135,12 @@ class StoreCheck:
         """The URL of the configured store without credentials, for error messages."""
         return shown_location(self._location)
 
-    def open(self, where: str | StorageURL | AnyStorage) -> Store:
+    def open(self, where: str | StorageURL | AnyStorage, *, must_last: bool = False) -> Store:
         """Open a store, given as a name, a URL or an instance.
 
         A missing store is created only if the data directory has no record of a log that it should hold.
+        With ``must_last``, the data directory must not be temporary either: the store would belong to a key
+        that is about to be lost, and would refuse the node once that has its volume.
         """
         data_dir, peer = self._manifest.data_dir, self._identity.peer
         # This refuses an earlier format before an engine opens, and may rewrite, the store's files.
@@ -148,6 +151,8 @@ class StoreCheck:
             self._refuse_source_of_move()
             if probe is not None and probe.missing:
                 self._permit_creation(probe)
+                if must_last:
+                    require_lasting_directory(data_dir)
             with self._naming_the_expected_store():
                 return open_storage(where, peer=peer, data_dir=data_dir)
 

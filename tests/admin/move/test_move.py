@@ -101,6 +101,18 @@ def test_printed_line_moves_all_groups_there_and_back(node: Path) -> None:
     assert not [*node.glob("sqlite*")]
 
 
+def test_mosaik_node_moves_no_log_to_a_temporary_file_system(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mosaik.storage.lasting.ephemeral_file_system", Mock(return_value="tmpfs"))
+    for _ in range(2):
+        network = network_of(node, "sqlite", "lmdb")
+        network._needs_lasting_log, network._may_override_storage = True, False
+        with pytest.raises(ConfigError, match=r"not moved.*sqlite.db is on tmpfs"):
+            asyncio.run(network.start())
+    assert start(node, "lmdb") == [2, 2]
+
+
 @pytest.mark.slow
 def test_printed_command_deletes_source_that_was_kept(
     node: Path, caplog: pytest.LogCaptureFixture

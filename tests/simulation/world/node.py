@@ -103,6 +103,7 @@ class _SimHost:
         self.network_id: Final = NETWORK_ID
         self.key_uses: Final = KeyUses()
         self.has_bad_ticket_file = False
+        self.needs_lasting_log: Final = False
         self.witness_files: WitnessFiles | None = None
         self.badges: Final = discovery.badges
         self.durable: Final = True
@@ -116,6 +117,9 @@ class _SimHost:
         self._handlers: Final[dict[str, Callable[[Link], Any]]] = {}
         self._transport = transport
         self._discovery = discovery
+
+    def refuse_bare_variables(self, names: Collection[str]) -> None:
+        pass
 
     def entry(self) -> SignedPeerEntry:
         return self._discovery.catalog().local()

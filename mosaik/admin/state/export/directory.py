@@ -16,6 +16,7 @@ from mosaik._system.files import open_movable
 from mosaik._system.fs import exists, is_dir, make_directory
 from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.arrow import load_arrow
+from mosaik._util.given_paths import check_path
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.admin.state.attributes import Attributes, unknown_attribute
 from mosaik.admin.state.export.formats import WRITERS, Writer, find_formula_headings, find_formulas
@@ -55,6 +56,7 @@ def write_directory(
     progress: ProgressTracker,
 ) -> dict[Path, int]:
     """Write each wanted attribute to a file in ``directory``. This implements `State.export`."""
+    check_path(directory, "the export's directory")
     plain = Plain(attributes.classes.schema)
     names = _select(attributes, wanted)
     counts: dict[Path, int] = {}

@@ -52,6 +52,7 @@ from mosaik._system.processes import ignores_signal, is_killed_by
 from mosaik._system.service_manager import service_manager
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik._system.terminal import on_hangup
+from mosaik._util.given_paths import check_path
 from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread, run_together
 from mosaik.cli.cluster.connection import Exit
@@ -62,7 +63,7 @@ from mosaik.cli.node.host.protocol import Launch, Notice, Request
 from mosaik.cli.node.reloads import UNCHANGED, Outcome, Reloads, Result
 from mosaik.cli.node.run import configure_logging
 from mosaik.client.parent_node import describe_node
-from mosaik.config import Config
+from mosaik.config import Config, read_config
 from mosaik.errors import ConfigError
 from mosaik.transport.address import HostPort
 
@@ -104,8 +105,9 @@ def run_host(
     """
     directory = working_directory()
     if config_file := find_config(config_file):
+        check_path(config_file, "the configuration")
         config_file = os.path.join(directory, config_file)
-    config = load_config(config_file, arguments)
+    config = load_config(config_file, arguments, is_node=True)
     if config.group.issuer_keys and not (
         config.clients.identity_file and config.clients.ticket_file
     ):
@@ -432,7 +434,7 @@ class _Supervisor:
         new store's options to the old store.
         """
         try:
-            config = Config.load(self._launch.config_file, arguments=self._launch.arguments)
+            config = read_config(self._launch.config_file, arguments=self._launch.arguments)
         except ConfigError:  # The successor reports it, unless its release knows more settings.
             return False
         return config.storage.move_from not in (None, "", self._move_from)
