@@ -21,6 +21,13 @@ from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 PREVIOUS: Final = "d97b9514d223aae97d0c677649beaea8c5234595"
 #: The versions of the bond protocol that it speaks.
 _PREVIOUS_PROTOCOLS: Final = VersionRange(lowest=8, highest=8)
+#: The commit of each release, for the tests of what it has stored.
+COMMITS: Final = {
+    "0.13": "3ef6f40c1fe322a28f8fe121a067c33bf17eead6",
+    "0.14": "6832ee29719c75ecb234cd7775e1b04dc7742a85",
+    "0.15": "7215efddea3195e8f48ecd0b97e3284ff61a87e9",
+    "0.16": "d97b9514d223aae97d0c677649beaea8c5234595",
+}
 
 
 class Release(NamedTuple):

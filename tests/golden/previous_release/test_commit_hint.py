@@ -1,7 +1,8 @@
-"""The previous release runs on a store that has a commit hint, and leaves no outdated hint behind."""
+"""Earlier releases run on a store that has a commit hint, and leave no outdated hint behind."""
 
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -40,8 +41,8 @@ print(mosaik.__file__, asyncio.run(main()))
 
 
 @pytest.mark.slow
-def test_member_ignores_its_hint_after_the_previous_release_has_written(
-    previous: Path, tmp_path: Path
+def test_member_uses_only_a_hint_that_the_last_writer_has_left(
+    previous: Path, installed: Callable[[str], Path], tmp_path: Path
 ) -> None:
     def run(release: Path, action: str) -> str:
         command = [sys.executable, "-c", _PROGRAM, str(tmp_path), action]
@@ -52,5 +53,6 @@ def test_member_ignores_its_hint_after_the_previous_release_has_written(
         return result
 
     assert [run(ROOT, "add"), run(ROOT, "read")] == ["100", "100"]
-    assert [run(previous, "add"), run(ROOT, "read")] == ["200", "waits"]
+    assert [run(installed("0.15"), "add"), run(ROOT, "read")] == ["200", "waits"]
     assert [run(ROOT, "add"), run(ROOT, "read")] == ["300", "300"]
+    assert [run(previous, "add"), run(ROOT, "read")] == ["400", "400"]

@@ -43,7 +43,7 @@ async def test_manual_finds_corrects_and_audits_a_row_of_a_mixed_group_under_wri
     )
     new, _, old = cluster.nodes
 
-    async def run(line: str, status: int = 0, release: Path = ROOT) -> str:
+    async def run(line: str, release: Path = ROOT) -> str:
         program = *wrapper_of(release), sys.executable, "-m"
         command = [*program, *shlex.split(line), "--config", str(tmp_path / "node-1.toml")]
         done = await asyncio.to_thread(
@@ -56,8 +56,8 @@ async def test_manual_finds_corrects_and_audits_a_row_of_a_mixed_group_under_wri
                 check=False,
             )
         )
-        assert done.returncode == status, done.stderr
-        return done.stderr if status else done.stdout
+        assert done.returncode == 0, done.stderr
+        return done.stdout
 
     async def lead(node: ClusterNode) -> None:
         async with asyncio.timeout(TIMEOUT):
@@ -90,8 +90,6 @@ async def test_manual_finds_corrects_and_audits_a_row_of_a_mixed_group_under_wri
         (find, correct, show, audit), (_, apply) = commands(PAGE)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(write())
-            await lead(old)
-            assert "transfer the leadership" in await run(correct, 1)
             await lead(new)
             before = written
             assert await run(find) in PAGE.read_text()

@@ -1,55 +1,18 @@
 """What the previous release has recorded stays as it is, even if ``make golden`` is run."""
 
-import re
 from typing import Any, cast
 
 import msgspec
 import pytest
 from msgspec import msgpack
 
-from mosaik.consensus.messages import Envelope
 from mosaik.encoding.codec import PlainCodec
-from mosaik.primitives.membership import Configuration
-from mosaik.replica.bonds.wire import Raft, SnapshotAvailable, StatusReply, StatusRequest
-from mosaik.replica.identity.credential import Claims
-from mosaik.services.server.operator_protocol import OperatorRequest
-from mosaik.services.server.wire import Replies, Welcome
-from mosaik.services.status import GroupReport, Histogram
-from mosaik.storage.backup.format import LogHeader
-from mosaik.storage.framework.format.metadata import LogMetadata
-from mosaik.storage.snapshots.format import Header
 from tests.golden import RECORDED
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
 
-_WITH_GROUP_SETTINGS = (
-    Configuration,
-    Envelope,
-    Header,
-    LogHeader,
-    LogMetadata,
-    Raft,
-    SnapshotAvailable,
-)
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {
-    **{each: [", dropped_voters=0"] for each in _WITH_GROUP_SETTINGS},
-    **{each: [", is_loaded=None, is_stranded=False"] for each in (Replies, Welcome)},
-    GroupReport: [", unconnected=[], is_foreign=False", f", queue_latency={show(Histogram())}"],
-    Claims: [],  # Nothing is appended, but a new role has taken the place of another in the samples.
-    OperatorRequest: [", known_notices=[]"],
-    StatusReply: [", unconnected=[]"],
-    StatusRequest: ["wants_notices=False"],
-}
-#: The protocols of 0.12, which the previous release lists only to refuse them, and a key in 0.14's tables.
-REMOVED = {
-    '"mosaik/clients/2"',
-    '"mosaik/operator/2"',
-    '"mosaik/streams/2"',
-    r'b"mosaik.storage.Storage\0\0"',
-}
-#: The file stores that had the format of 0.14, and their archives. They were converted by 0.15, or deleted.
-_UNCONVERTED = r"release-0\.1[34]\.tar|release-0\.1[234]/(encrypted/)?(sqlite\.db|lmdb/|rocksdb/)"
+APPENDED: dict[type[msgspec.Struct], list[str]] = {}
 
 
 def begins_with(new: Any, old: Any) -> bool:
@@ -81,7 +44,7 @@ def is_extended(sample: str) -> bool:
 def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: str) -> None:
     require_previous()
     listing = git("show", f"{PREVIOUS}:tests/golden/recorded/{name}")
-    previous = [line for line in listing.splitlines() if line not in REMOVED]
+    previous = listing.splitlines()
     current = {*(RECORDED / name).read_text("utf-8").splitlines()}
     lost = [line for line in previous if line not in current and not line.startswith("# ")]
     assert [line for line in lost if not is_extended(line)] == []
@@ -90,7 +53,5 @@ def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: st
 def test_stores_and_archives_of_the_previous_release_are_unchanged() -> None:
     require_previous()
     paths = "tests/golden/recorded/release-*", "tests/storage/golden/release-*"
-    # Git would take this release's new files for renamed ones of a release that is no longer opened.
     options = "--name-only", "--no-renames", "--diff-filter=a"
-    changed = git("diff", *options, PREVIOUS, "--", *paths).split()
-    assert [each for each in changed if not re.search(_UNCONVERTED, each)] == []
+    assert git("diff", *options, PREVIOUS, "--", *paths).split() == []

@@ -3,6 +3,7 @@
 import shlex
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -56,11 +57,11 @@ if __name__ == "__main__":
 @needs_posix("env")
 @pytest.mark.parametrize("has_fixed_subject", [False, True], ids=["no validator", "fixed subject"])
 def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_documented_rebind(
-    previous: Path,
+    installed: Callable[[str], Path],
     tmp_path: Path,
     has_fixed_subject: bool,
 ) -> None:
-    program = tmp_path / "auth.py"
+    old, program = installed("0.15"), tmp_path / "auth.py"
     program.write_text(_APPLICATION.replace("HAS_FIXED_SUBJECT", str(has_fixed_subject)))
 
     def run(release: Path, *arguments: str) -> list[str]:
@@ -73,7 +74,7 @@ def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_document
         paths = (each for each in (tmp_path / "node").rglob("*") if each.name != "lock")
         return {each: each.read_bytes() for each in paths if each.is_file()}
 
-    run(previous, "auth.py", "create")
+    run(old, "auth.py", "create")
     before = files()
     with pytest.raises(subprocess.CalledProcessError) as refused:
         run(ROOT, "auth.py", "refused")
@@ -81,18 +82,16 @@ def test_refused_collection_is_unchanged_and_keeps_its_data_through_the_document
     assert "`mosaik log rebind --require-ticket`" in refused.value.stderr
     assert files() == before
 
-    status, keys = run(previous, "auth.py", "restart")
+    status, keys = run(old, "auth.py", "restart")
     group, *problems = status.split()
     assert ("key_without_validator" in problems) != has_fixed_subject
-    assert group in "".join(
-        run(previous, "-m", "mosaik", "log", "inspect", "sqlite", "--data-dir=node")
-    )
+    assert group in "".join(run(old, "-m", "mosaik", "log", "inspect", "sqlite", "--data-dir=node"))
     assert keys == "create restart"
 
     [[rebind]] = procedure("A key from a validator that tickets do not protect")
     values = {"DIR": "node", "ID": group, "app.auth:validator": "auth:validator"}
-    run(previous, "-m", *(values.get(each, each) for each in shlex.split(rebind)))
-    status, _ = run(previous, "auth.py", "ticket-old")
+    run(old, "-m", *(values.get(each, each) for each in shlex.split(rebind)))
+    status, _ = run(old, "auth.py", "ticket-old")
     assert "key_without_validator" not in status
     _, keys = run(ROOT, "auth.py", "ticket-new")
     assert keys == "create restart ticket-new ticket-old"

@@ -71,6 +71,11 @@ Run = Callable[..., subprocess.CompletedProcess[str]]
 
 
 @pytest.fixture
+def old(installed: Callable[[str], Path]) -> Path:
+    return installed("0.15")
+
+
+@pytest.fixture
 def run(tmp_path: Path) -> Run:
     def run_python(release: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [*wrapper_of(release), sys.executable, *arguments]
@@ -96,7 +101,7 @@ def verdict_on(kind: str, scheme: str, path: Path) -> str:
     ("scheme", "kind"), [*((each, "class") for each in CLASSES), ("sqlite", "wrapper")]
 )
 def test_store_cut_off_at_any_step_of_a_conversion_is_complete_or_refused_until_0_15_starts(
-    previous: Path, scheme: str, kind: str, run: Run, tmp_path: Path
+    old: Path, scheme: str, kind: str, run: Run, tmp_path: Path
 ) -> None:
     require(scheme)
     (root := tmp_path / "traced").mkdir()
@@ -104,7 +109,7 @@ def test_store_cut_off_at_any_step_of_a_conversion_is_complete_or_refused_until_
     command = ["strace", "-f", "--seccomp-bpf", "-y", "-xx", "-s", str(1 << 22), "-o", str(report)]
     command += ["-e", f"trace={','.join(strace._TRACED)}", "-e", "raw=read,readv"]
     program = [sys.executable, "-c", _IMPORTS + _DOWNGRADE + _START, kind, scheme, f"{root}/log"]
-    subprocess.run([*wrapper_of(previous), *command, *program], check=True, capture_output=True)
+    subprocess.run([*wrapper_of(old), *command, *program], check=True, capture_output=True)
     with report.open() as lines:
         disk = SyscallReplay(root).add_process([*strace._parse_calls(lines)]).disk
     disk.add_crash_point("the end of the run")
@@ -119,7 +124,7 @@ def test_store_cut_off_at_any_step_of_a_conversion_is_complete_or_refused_until_
     verdicts = {path: verdict_on(kind, scheme, path) for path in paths}
     assert {*verdicts.values()} == {"copy", "old", "opened"}
     refused = [path for path, verdict in verdicts.items() if verdict != "opened"]
-    run(previous, "-c", _IMPORTS + _START, kind, scheme, *map(str, refused)).check_returncode()
+    run(old, "-c", _IMPORTS + _START, kind, scheme, *map(str, refused)).check_returncode()
     assert {verdict_on(kind, scheme, path) for path in refused} == {"opened"}
     for path in paths:
         shutil.rmtree(path.parent)
@@ -127,14 +132,14 @@ def test_store_cut_off_at_any_step_of_a_conversion_is_complete_or_refused_until_
 
 @pytest.mark.parametrize("scheme", CLASSES)
 def test_store_opens_if_0_15_was_killed_before_it_reclaimed_the_old_space(
-    previous: Path, scheme: str, run: Run, tmp_path: Path
+    old: Path, scheme: str, run: Run, tmp_path: Path
 ) -> None:
     require(scheme)
     path, program = tmp_path / "log", _IMPORTS + _DOWNGRADE + _EXIT_AFTER_SWITCH + _START
-    assert run(previous, "-c", program, "class", scheme, str(path)).returncode == 9
+    assert run(old, "-c", program, "class", scheme, str(path)).returncode == 9
     assert verdict_on("class", scheme, path) == "opened"
     assert any(tmp_path.rglob("*.converting"))
-    run(previous, "-c", _IMPORTS + _START, "class", scheme, str(path)).check_returncode()
+    run(old, "-c", _IMPORTS + _START, "class", scheme, str(path)).check_returncode()
     assert not any(tmp_path.rglob("*.converting"))
 
 
@@ -156,20 +161,20 @@ def zero_pages_of_an_entry(file: Path) -> None:
     ("damage", "can_copy"), [(add_unreadable_row, True), (zero_pages_of_an_entry, False)]
 )
 def test_store_that_0_15_cannot_convert_is_recognized_and_replaced_as_the_guide_says(
-    previous: Path, damage: Callable[[Path], None], can_copy: bool, run: Run, tmp_path: Path
+    old: Path, damage: Callable[[Path], None], can_copy: bool, run: Run, tmp_path: Path
 ) -> None:
     def start(release: Path, url: str = "sqlite") -> subprocess.CompletedProcess[str]:
         return run(release, old_group.__file__, "sqlite", "sqlite", url)
 
     def command(line: str) -> subprocess.CompletedProcess[str]:
-        return run(previous, "-m", *shlex.split(line.replace("DIR", str(tmp_path / "2"))))
+        return run(old, "-m", *shlex.split(line.replace("DIR", str(tmp_path / "2"))))
 
-    assert start(previous).stdout == "1 1 1\n"
-    assert start(previous).stdout == "2 2 2\n"
+    assert start(old).stdout == "1 1 1\n"
+    assert start(old).stdout == "2 2 2\n"
     command("mosaik storage downgrade sqlite --data-dir DIR").check_returncode()
     damage(tmp_path / "2" / "sqlite.db")
     assert _KEEPS_OLD in (ROOT / "docs" / "how-to" / "upgrade-mosaik.md").read_text()
-    assert _KEEPS_OLD in start(previous).stderr
+    assert _KEEPS_OLD in start(old).stderr
     assert "Start the node once under mosaik 0.15" in start(ROOT).stderr
 
     [copy], [delete], [*replace] = procedure("Stores in the format of 0.14")
@@ -178,7 +183,7 @@ def test_store_that_0_15_cannot_convert_is_recognized_and_replaced_as_the_guide_
     for line in () if can_copy else replace:
         command(f"{line} --yes").check_returncode()
     assert (tmp_path / "2" / "converted.db").exists() == can_copy
-    repaired = start(previous, url)
+    repaired = start(old, url)
     assert _KEEPS_OLD not in repaired.stderr
     if can_copy:
         command(f"{delete} --yes").check_returncode()
