@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from mosaik.admin.inspect import StoreReport, inspect_store
 from mosaik.admin.node_store import node_store_url
-from mosaik.errors import StorageLocked, StorageMismatch, StorageUnavailable
+from mosaik.errors import StorageFull, StorageLocked, StorageMismatch, StorageUnavailable
 from mosaik.primitives.old_release import LEFT_UNCHANGED
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry
 from mosaik.storage.location import same_location
@@ -44,7 +44,7 @@ def delete_store(
         report = inspect_store(url, data_dir=data_dir)
     except StorageLocked:
         raise
-    except (StorageMismatch, StorageUnavailable) as error:
+    except (StorageFull, StorageMismatch, StorageUnavailable) as error:
         report = StoreReport(url="", corruption=str(error).partition(LEFT_UNCHANGED)[0])
     entries: list[ManifestEntry] = []
     # No node of this release runs on a directory of an earlier format.

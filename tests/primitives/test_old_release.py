@@ -28,10 +28,8 @@ from tests.support.members import Members, Settings
 
 STEPS: Final = (
     r"written by mosaik 0\.12 or earlier.*`mosaik snapshot`.*majority.*0\.13\.0, run `mosaik log convert`"
-    r".*--new-cluster.*upgrade-from-0\.12\.md.*3ef6f40c"
+    r".*with this release.*--new-cluster.*upgrade-from-0\.12\.md.*3ef6f40c"
 )
-#: An SQLite file does not show which release before 0.15 wrote it. 0.15 then names the `STEPS`.
-VIA_0_15: Final = "0.14 or earlier, and is left unchanged. Start the node once under mosaik 0.15"
 CONFIG: Final = """
 [network]
 name = "golden"
@@ -58,8 +56,8 @@ def files() -> dict[Path, bytes]:
     return {each: each.read_bytes() for each in paths}
 
 
-def assert_steps(message: str, steps: str = STEPS) -> None:
-    assert re.search(steps, " ".join(message.split())), message
+def assert_steps(message: str) -> None:
+    assert re.search(STEPS, " ".join(message.split())), message
     assert not re.search(r"reset|corrupt", message), message
 
 
@@ -92,9 +90,7 @@ async def test_node_refuses_old_directory_unchanged(
     if lost:
         shutil.move(Path(directory, lost), "lost")
     before = files()
-    assert_steps(
-        await refusal_of_node(members, directory), VIA_0_15 if lost == "manifest" else STEPS
-    )
+    assert_steps(await refusal_of_node(members, directory))
     assert files() == before
 
 
@@ -148,8 +144,7 @@ def test_command_refuses_old_data_unchanged(
     key = ["--encryption-key-file", "keys/encryption.key"] if directory == "encrypted" else []
     before = files()
     assert main([*words, *key]) == 1
-    steps = VIA_0_15 if "{url}" in command or "rebind" in command else STEPS
-    assert_steps("".join(capsys.readouterr()).replace(str(Path.cwd()), ""), steps)
+    assert_steps("".join(capsys.readouterr()).replace(str(Path.cwd()), ""))
     assert files() == before
 
 
@@ -172,7 +167,7 @@ def test_old_store_can_be_deleted(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "delete", "sqlite", "--data-dir", "plain", "--yes"]) == 0
     assert not Path("plain/sqlite.db").exists()
     printed = capsys.readouterr().out
-    assert "has the format of mosaik 0.14 or earlier" in printed
+    assert "written by mosaik 0.12 or earlier" in printed
     assert "left unchanged" not in printed
 
 

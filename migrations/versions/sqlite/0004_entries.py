@@ -3,7 +3,7 @@
 Revision: 0004, only for SQLite. The database servers stay at 0003, because nodes of two releases share
 their tables.
 
-This script changes only a store without data. mosaik 0.15 converts a store with data when its node starts.
+This script changes only a store without data. A store with data is migrated when it is first opened.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ depends_on = None
 
 OLD_TABLES = ("mosaik_rows", "mosaik_meta", "mosaik_stores")
 NEW_TABLES = ("mosaik_entries", "mosaik_state")
-REMEDY = "start its node once under mosaik 0.15, which converts the store"
+REMEDY = "start its node, which migrates the store"
 
 
 def upgrade() -> None:

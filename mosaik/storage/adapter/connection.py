@@ -14,7 +14,7 @@ be used without mosaik. But mosaik takes that lock first, before it calls any co
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.storage.protocol import Batch
+from mosaik.storage.protocol import Batch, Storage
 
 #: What a subclass is told if the base class does not get the batch that mosaik has passed to ``write``.
 BATCH_RULE: Final = (
@@ -40,6 +40,8 @@ class Connection(ABC):
         expected_batch: The batch that mosaik is passing to the store's ``write``, or None between such calls.
         last_batch: The last batch that was committed.
         failure: What a commit has raised, unless that was `StorageFull`. All later commits raise it too.
+        migration: While the files have the format of an earlier release, the function that migrates them.
+            It takes the store's built-in class, and must be called before the store is used.
     """
 
     def __init__(self) -> None:
@@ -48,6 +50,7 @@ class Connection(ABC):
         self.expected_batch: Batch[Any] | None = None
         self.last_batch: Batch[Any] | None = None
         self.failure: BaseException | None = None
+        self.migration: Callable[[Callable[..., Storage[Any]]], None] | None = None
 
     @abstractmethod
     def close(self) -> None:

@@ -1,11 +1,14 @@
-"""A store with three logs, which this release and the previous one can both write and check."""
+"""Stores that every release since 0.13 can write and check."""
 
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import (
@@ -59,10 +62,16 @@ class Reversing(Storage):
         self.inner.close()
 
 
-def opened(kind: str, scheme: str, path: Path) -> Store:
-    """Open a store through its ``class``, or through a ``wrapper``."""
+@contextmanager
+def opened(kind: str, scheme: str, path: Path) -> Generator[Store]:
+    """Open a store through its ``class``, the same way but ``encrypted``, or through a ``wrapper``."""
     store = CLASSES[scheme](path)
-    return open_storage(Reversing(store) if kind == "wrapper" else store, peer=PEER)
+    keys = (EncryptionKey(bytes(range(32))),) if kind == "encrypted" else ()
+    with (
+        using_keys(keys),
+        open_storage(Reversing(store) if kind == "wrapper" else store, peer=PEER) as it,
+    ):
+        yield it
 
 
 def _entries(after: LogId, count: int) -> list[Entry[Any]]:
@@ -94,3 +103,38 @@ def check(store: Store) -> None:
         log = store.log(identity)
         assert (log.hard_state.term, log.last_pruned.index, log.last_id.index) == (7, PRUNED, LAST)
         assert log.get_range(PRUNED + 1, LAST) == _entries(LogId(), LAST)[PRUNED:]
+
+
+def _large_logs(mebibytes: int) -> Iterator[tuple[LogIdentity, Iterator[list[Entry[Any]]]]]:
+    """Yield twenty logs with their appends. Half of the bytes are in the first, with an entry of 3 MiB."""
+
+    def appends(seed: int, size: int) -> Iterator[list[Entry[Any]]]:
+        rng, index, checksum = Random(seed), 0, 0
+        while size > 0:
+            run: list[Entry[Any]] = []
+            for _ in range(rng.choice([1, 1, 30, 500])):
+                length = 3 << 20 if (seed, index) == (1, 40) else rng.choice([0, 60, 200, 4000])
+                index, size = index + 1, size - length
+                run.append(seal(EntryKind.COMMAND, index, 1, 1, rng.randbytes(length), checksum))
+                checksum = run[-1].checksum
+            yield run
+
+    for number in range(1, 21):
+        key, size = bytes([number]) * 32, (mebibytes << 19) // (1 if number == 1 else 19)
+        yield LogIdentity(group=key, peer=PEER, key=key), appends(number, size)
+
+
+def fill_large(store: Store, mebibytes: int) -> None:
+    for identity, appends in _large_logs(mebibytes):
+        log = store.log(identity)
+        for run in appends:
+            log.append(run)
+    store.idle()
+
+
+def check_large(store: Store, mebibytes: int) -> None:
+    for identity, appends in _large_logs(mebibytes):
+        log, last = store.log(identity), 0
+        for run in appends:
+            assert log.get_range(last + 1, last := run[-1].index) == run
+        assert log.last_id.index == last

@@ -1,4 +1,4 @@
-"""Three members in one process, which this release and the previous one can both run.
+"""Three members in one process, which every release since 0.13 can run.
 
 ``old_group.py URL URL URL`` starts them in the directories ``0`` to ``2``, adds a large value, and prints the
 number of values that each member has. Warnings go to standard error.

@@ -1,0 +1,1 @@
+"""The formats in which earlier releases wrote a built-in store, and the one-way migration from them."""

@@ -1,0 +1,1 @@
+"""Tests of the migration of stores from earlier formats."""
