@@ -1,9 +1,8 @@
 """Groups that mosaik 0.12.0 has run, and that 0.13.0 has converted and restored.
 
-``recorded/converted.tar.xz`` is their data directory before its first start, with the store converted by
-the real 0.15.0. It is never recorded again. It has what only a conversion from 0.12 leaves: keys without a
-caller or an outcome, events without a value, former tags of mosaik's own classes, deleted arguments whose
-classes are named by path, and outdated indexes.
+``recorded/converted.tar.xz`` is their data directory before its first start. It is never recorded again.
+It has what only a conversion leaves: keys without a caller or an outcome, events without a value, former
+tags of mosaik's own classes, deleted arguments whose classes are named by path, and outdated indexes.
 
 Commit 3ef6f40c has the old backups in ``tests/admin/convert``, and what was done to each group in its
 ``scenes.py``. These were converted: sqlite, lmdb and rocksdb (all decrypted), diary, kiosk, purged, ledger,

@@ -1,4 +1,4 @@
-"""What the previous release has recorded stays as it is, even if ``make golden`` is run."""
+"""What a release has recorded stays as it is, even if ``make golden`` is run."""
 
 from typing import Any, cast
 
@@ -7,9 +7,9 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
-from tests.golden import RECORDED
+from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.messages import show
-from tests.golden.previous_release.releases import PREVIOUS, git, require_previous
+from tests.golden.previous_release.releases import COMMITS, PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
 APPENDED: dict[type[msgspec.Struct], list[str]] = {}
@@ -50,8 +50,21 @@ def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: st
     assert [line for line in lost if not is_extended(line)] == []
 
 
-def test_stores_and_archives_of_the_previous_release_are_unchanged() -> None:
+@pytest.mark.parametrize("version", COMMITS)
+def test_stores_and_archives_are_those_that_their_release_recorded(version: str) -> None:
     require_previous()
-    paths = "tests/golden/recorded/release-*", "tests/storage/golden/release-*"
-    options = "--name-only", "--no-renames", "--diff-filter=a"
-    assert git("diff", *options, PREVIOUS, "--", *paths).split() == []
+    paths = [
+        f"tests/golden/recorded/release-{version}.*",
+        f"tests/storage/golden/release-{version}",
+    ]
+    if version == "0.14":  # The first release that had these.
+        paths += ["tests/golden/recorded/plain-layout-*", "tests/golden/recorded/converted.*"]
+    assert git("ls-tree", "--name-only", COMMITS[version], paths[1])
+    assert git("diff", "--name-only", COMMITS[version], "--", *paths).split() == []
+
+
+def test_every_recorded_release_has_its_commit() -> None:
+    recorded = {each.name.removesuffix(".tar.xz") for each in RECORDED.glob("release-*")}
+    # A release learns its own commit only afterwards, and the data of 0.12 is refused.
+    unknown = {"release-0.12", *(() if IS_DEVELOPMENT else [RELEASE])}
+    assert recorded - unknown == {f"release-{each}" for each in COMMITS}

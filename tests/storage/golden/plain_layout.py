@@ -1,7 +1,6 @@
 """The golden stores in the plain layout: of a five-method plugin, and of subclasses that override ``read``.
 
-``plain-layout-0.13.tar.xz`` holds what `record` wrote under 0.13.0. The real 0.15.0 has converted the
-stores of the subclasses. The archive is never recorded again.
+``plain-layout-0.13.tar.xz`` holds what `record` wrote under 0.13.0. It is never recorded again.
 """
 
 from collections.abc import Mapping
