@@ -44,6 +44,7 @@ LIMITS: Final = {
     # Upgrades of mosaik, and a rolling upgrade of an application on real processes.
     "tests/golden/": inf,
     "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
+    "tests/golden/previous_release/test_old_stores.py": 5.0,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
     # Any new import of Python's thread pool breaks this.
