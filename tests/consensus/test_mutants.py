@@ -39,10 +39,11 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
     run(mutant, Simulation(seed, mutant.scenario))
 
 
-#: These need state machines, snapshot files and clients (`tests/simulation/selftest`).
+#: These need discovery, state machines, snapshot files and clients (`tests/simulation/selftest`).
 ELSEWHERE = {
     Property.LINEARIZABLE,
     Property.WEAK_READ,
+    Property.ONE_LIST_ONE_CLUSTER,
     Property.MACHINES_EQUAL,
     Property.STOPS_ON_QUORUM_LOSS,
     Property.SESSION_RESULT_KEPT,

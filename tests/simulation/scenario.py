@@ -326,6 +326,8 @@ def draw_scenario(
     drawn = replace(drawn, floods=flood_rng.random() < 1 / 6 and not quorum_loss)
     list_rng = random.Random(f"list {copy.copy(rng).random()}")  # And this one.
     drawn = replace(drawn, lists_all=drawn.split_bootstrap and list_rng.random() < 1 / 2)
+    lazy_rng = random.Random(f"lazy {copy.copy(rng).random()}")  # And this one.
+    drawn = replace(drawn, lazy_snapshots=lazy_rng.random() < 1 / 4)
     return with_exceptions(drawn) if has_exceptions else drawn
 
 

@@ -40,12 +40,17 @@ def is_extended(sample: str) -> bool:
     return False
 
 
+#: The optional fields that documents with named fields have gained since. The previous release skips them.
+NAMED_ADDITIONS = [", has_random_port=False"]
+
+
 @pytest.mark.parametrize("name", ["messages.txt", "frames.txt", "fields.txt"])
 def test_listing_of_a_format_keeps_every_sample_of_the_previous_release(name: str) -> None:
     require_previous()
     listing = git("show", f"{PREVIOUS}:tests/golden/recorded/{name}")
     previous = listing.splitlines()
     current = {*(RECORDED / name).read_text("utf-8").splitlines()}
+    current |= {line.replace(f"{each})", ")") for line in current for each in NAMED_ADDITIONS}
     lost = [line for line in previous if line not in current and not line.startswith("# ")]
     assert [line for line in lost if not is_extended(line)] == []
 

@@ -67,6 +67,7 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
         corrupt_tails=bug.corrupt_tails,
         floods=False,
         lists_all=False,
+        lazy_snapshots=False,
     )
     if not bug.witnesses:
         drawn = without_witnesses(drawn)

@@ -60,6 +60,7 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.ACKNOWLEDGED,
         Property.LINEARIZABLE,
         Property.WEAK_READ,
+        Property.ONE_LIST_ONE_CLUSTER,
         Property.LOADED_READ,
         Property.MACHINES_EQUAL,
         Property.STOPS_ON_QUORUM_LOSS,
