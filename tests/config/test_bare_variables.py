@@ -45,6 +45,7 @@ def test_variable_is_accepted_if_its_setting_is_passed_or_has_that_value() -> No
     ("variable", "passed"),
     [
         ("MOSAIK_ENCRYPTION_KEY_FILE", {"encryption_key": EncryptionKey.generate()}),
+        ("MOSAIK_ENCRYPTION_KEY", {"encryption_key": EncryptionKey.generate()}),
         ("MOSAIK_DATA_DIR", {"data_dir": "data"}),
     ],
 )
@@ -110,6 +111,7 @@ async def test_client_accepts_a_variable_that_was_passed_to_its_node(
         ("MOSAIK_ENCRYPTION_KEY_FILE", "node"),
         ("MOSAIK_ENCRYPTION_KEY_FILE", "node -- true"),
         ("MOSAIK_ENCRYPTION_KEY_FILE", "log restore app.backup sqlite --data-dir=data"),
+        ("MOSAIK_ENCRYPTION_KEY", "node"),
         ("MOSAIK_DATA_DIR", "log inspect sqlite"),
         ("MOSAIK_KEY_FILE", "status"),
     ],

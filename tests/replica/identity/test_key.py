@@ -65,8 +65,9 @@ def test_empty_or_zero_secret_is_refused(make: Any) -> None:
         lambda text: f"'{text}'\r\n",
         lambda text: f'"{text[1:]}',
         lambda text: f"{text}\\n",
+        lambda text: str(text.encode()),
     ],
-    ids=["shorter", "longer", "quoted", "from an env file", "both", "escaped"],
+    ids=["shorter", "longer", "quoted", "from an env file", "both", "escaped", "as bytes"],
 )
 def test_damaged_key_is_refused_and_the_printed_remedy_keeps_the_key_of_that_text(
     damage: Any,
