@@ -28,6 +28,7 @@ from mosaik.errors import (
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
+from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.identity.credential import Credential
 from mosaik.replica.identity.key import GroupKey
 from mosaik.services.server.wire import (
@@ -212,7 +213,7 @@ async def _exchange_proofs(
         proof, claims = prove(key, link, secret.peer, network, by_client=True), b""
     signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
     hint = key_hint(key.lineage, link)
-    hello = Hello(proof, signature, version, entry.raw, hint, claims, is_direct)
+    hello = Hello(proof, signature, version, entry.raw, hint, claims, is_direct, SUPPORTED.highest)
     link.send(hello_codec.encode(hello))
     answer = await _receive_answer(link, address, answers, key)
     if isinstance(key, Credential):
@@ -258,12 +259,6 @@ async def _receive_answer(
                     f"{key.issuer.short} that issued it. Issue one with the members' current key"
                 )
             raise MemberStarting(refusal) if error.code == KEY_NOT_YET_KNOWN else refusal from error
-        is_repair = isinstance(key, Credential) and key.role == "repair"
-        if is_repair and error.code == CloseReason.INVALID_HANDSHAKE:
-            raise DialError(
-                f"{address} cannot read a credential with the role repair, which needs mosaik 0.16. "
-                "Upgrade that member, or move the leadership to a member that is upgraded"
-            ) from error
         if error.code == CloseReason.INVALID_PROTOCOL:
             raise DialError(
                 f"{address} has joined no group, or its version of mosaik does not speak "

@@ -13,7 +13,6 @@ give a field different defaults, and an item that leaves the field out would arr
 cannot tell whether an offer is the consumer's whole type, so the consumer checks this.
 
 The producer withholds each item that needs a later version than the channel's, and the consumer sees a gap.
-The consumer cannot be left to refuse such an item, because one of mosaik 0.14 drops unknown fields.
 """
 
 from typing import Any, Final

@@ -5,7 +5,7 @@ reason. Then the producer sends `ItemBatch` and `Progress`, and the consumer sen
 
 A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid within
 one *incarnation*: a random id that each new producer chooses. The digest of the producer's whole item type
-follows the random bytes, except in mosaik 0.14, which only compares incarnations.
+follows the random bytes.
 """
 
 from typing import Annotated, Final

@@ -188,7 +188,9 @@ async def test_chosen_leader_stays_until_a_bond_changes(misplaced: Pair) -> None
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(
-    "change", [{"draining": True}, {"problems": ("disk_full",)}, {"applied": 0}], ids=str
+    "change",
+    [{"draining": True}, {"problems": ("disk_full",)}, {"notices": ("task_hung",)}, {"applied": 0}],
+    ids=str,
 )
 async def test_leader_does_not_move_to_unfit_node(misplaced: Pair, change: dict[str, Any]) -> None:
     leader, target = misplaced
@@ -207,7 +209,7 @@ async def test_leader_moves_to_node_that_is_near_a_limit(misplaced: Pair) -> Non
     statuses = mesh_of(target).statuses
     describe = statuses.describe
     assert describe is not None
-    statuses.describe = lambda: replace(describe(), problems=("limit_nearly_reached",))
+    statuses.describe = lambda: replace(describe(), notices=("limit_nearly_reached",))
     await run_rounds(LeaderMover(list), leader)
     await until(lambda: target.is_leader)
 

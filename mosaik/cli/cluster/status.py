@@ -25,7 +25,6 @@ from mosaik.errors import DialError
 from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
 from mosaik.services.backup.reports import format_utc
 from mosaik.services.status import GroupReport
-from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0
@@ -107,7 +106,7 @@ def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
     The group needs at least ``voters`` voters, and every member must have reached the log index ``target``.
     """
     for problem in report.problems:
-        if problem.code not in BACKGROUND_PROBLEMS:
+        if not problem.is_background:
             return problem.message
     if not report.has_quorum:
         return "It has no quorum."

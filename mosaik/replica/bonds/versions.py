@@ -1,12 +1,24 @@
-"""The versions of the protocol that members speak on their connections (*bonds*), and their negotiation.
+"""The versions of mosaik's protocol. One such number says what a member, client or operator understands.
 
-Each end of a handshake states the range of versions that it speaks, and both use the highest one in
-common. Handshake frames only ever gain fields at their end, which older nodes skip, so any two nodes
-can read each other's range.
+Versions
+--------
+8. The receiver of a problem judges by its code whether it means ill health; see `BACKGROUND_IN_8`. Clients
+   and operators state no version. mosaik 0.13 also states 8, and is refused; see
+   `mosaik.primitives.old_release`.
+9. The sender of a problem states whether it means ill health, in `StatusReply.notices` and
+   `Problem.is_background`. Clients and operators state their version in `Hello`, and a member tells an
+   operator its own in `Greeting`. The log and the snapshots have nothing that 8 cannot read.
 
-An unknown message ends the bond. So a new one needs a new version, or a field in the handshake that
-announces it. A new form of log entry needs a new version, and waits until the whole group speaks that
-version; see `mosaik.replica.apply.versions.protocol`. ``docs/how-to/upgrade-mosaik.md`` has the rules.
+Negotiation
+-----------
+Two members state the ranges that they speak, and use the highest version in common
+(`Bond.protocol_version`). Handshake frames only ever gain fields at their end, which older code skips, so any
+two ends can read each other's versions.
+
+A message may gain a field that older code can skip without harm. Any other change, such as a new message or
+a new meaning of a field, needs a new version in the list above, and the code asks the peer's version wherever
+that message differs. A new form of log entry also waits until the whole group speaks its version; see
+`mosaik.replica.apply.versions.protocol`. ``docs/how-to/upgrade-mosaik.md`` has the rules.
 """
 
 from __future__ import annotations
@@ -15,14 +27,14 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-_Version = Annotated[int, Meta(ge=1, le=65535)]
+ProtocolVersion = Annotated[int, Meta(ge=1, le=65535)]
 
 
 class VersionRange(NamedTuple):
     """The versions that a node speaks, from ``lowest`` to ``highest`` inclusive."""
 
-    lowest: _Version
-    highest: _Version
+    lowest: ProtocolVersion
+    highest: ProtocolVersion
 
     def highest_common(self, other: VersionRange) -> int | None:
         version = min(self.highest, other.highest)
@@ -33,4 +45,24 @@ class VersionRange(NamedTuple):
 
 
 #: The range of this release.
-SUPPORTED: Final = VersionRange(8, 8)
+SUPPORTED: Final = VersionRange(8, 9)
+#: The version of a client, an operator or a greeting member that states none.
+UNSTATED: Final = 8
+#: The first version in which the sender of a problem states whether it means ill health.
+STATES_HEALTH: Final = 9
+
+#: The problems that version 8 does not take for ill health. Never add to them.
+BACKGROUND_IN_8: Final = frozenset(
+    """
+    backfill_stopped backup_corrupt backup_failing backup_forked backup_gap backup_keys_differ
+    backup_lagging backup_shared backup_split backup_unencrypted call_failing call_near_limit
+    certificate_expired certificate_expiring certificate_not_loaded code_changed credential_expired
+    credential_expiring disk_low ephemeral_store idempotency_keys_full idempotency_keys_in_memory
+    idempotency_keys_nearly_full idempotency_results_dropped idempotency_results_nearly_full
+    idempotency_scope_full lease_withheld limit_nearly_reached log_time_offset member_backup_problem
+    member_near_limit member_needs_renewal member_resources_low member_task_slow memory_low
+    periodic_task_failed quota_reached schema_work_stopped stranded_peer task_awaits_code
+    task_delays_node task_failed task_hung task_paused task_suspected task_unknown tasks_held
+    tasks_overdue ticket_expiring timer_failed voters_dropped zone_holds_quorum
+    """.split()  # noqa: SIM905
+)

@@ -9,8 +9,6 @@ majority of the others has stored a new entry; see `mosaik.consensus.membership.
 
 from collections.abc import Callable, Hashable
 
-import msgspec
-
 from mosaik.consensus import last_resort
 from mosaik.errors import GroupError, GroupMismatch, Offline, UnknownMember
 from mosaik.primitives.access import MAX_REVOKED, Access
@@ -46,7 +44,6 @@ from mosaik.services.server import operations
 from mosaik.services.server.operations import Operation
 from mosaik.services.status import GroupReport, SnapshotReport
 from mosaik.services.status.build import inspect_group, is_available, is_connected, snapshot_report
-from mosaik.services.status.problems.background import NOTICES
 from mosaik.services.status.problems.members import is_fenced
 
 
@@ -145,17 +142,12 @@ async def run_operation(
 
 
 async def report_status(running: RunningGroup, operation: operations.GetStatus) -> GroupReport:
-    """Return the member's report, without the problems that the operator would misjudge."""
+    """Return the member's report to an operator."""
     if not operation.knows_notices:
         raise GroupMismatch(SKIPPED_CLIENT)
     # An operator may ask only once, and stop a node if all is well. So detect a frozen member now.
     await running.mesh.statuses.probe()
-    report = await inspect_group(running)
-    withheld = NOTICES.difference(operation.known_notices)
-    if not operation.knows_ephemeral_store:
-        withheld |= {"ephemeral_store"}
-    known = tuple(each for each in report.problems if each.code not in withheld)
-    return msgspec.structs.replace(report, problems=known)
+    return await inspect_group(running)
 
 
 async def _remove_member(running: RunningGroup, operation: operations.RemoveMember) -> None:

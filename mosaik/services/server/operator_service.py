@@ -24,6 +24,7 @@ from mosaik.errors import (
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.replica.apply.task_reports import TaskReport
+from mosaik.replica.bonds.versions import BACKGROUND_IN_8, STATES_HEALTH
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.server.admission import Pass, report_denial
 from mosaik.services.server.affiliation import read_affiliation
@@ -47,6 +48,7 @@ from mosaik.services.server.operator_protocol import (
     request_codec,
 )
 from mosaik.services.server.outcome_codec import OutcomeCodec
+from mosaik.services.status.reports import GroupReport
 from mosaik.transport.contract import CloseReason, Link
 
 #: Seconds that an operator has to send its request, and to acknowledge a block.
@@ -80,8 +82,12 @@ async def serve_operator(
     log: OperatorLog,
     *,
     allow_admin: bool,
+    protocol: int,
 ) -> None:
-    """Answer the one request of an operator that has been greeted, and close the link."""
+    """Answer the one request of an operator that has been greeted, and close the link.
+
+    ``protocol`` is the version that the operator has stated.
+    """
     guarded = list(authorized.values())
     guard = asyncio.create_task(_close_when_invalid(link, proved, entry, guarded))
     try:
@@ -94,7 +100,9 @@ async def serve_operator(
         running = authorized[request.group]
         guarded[:] = [running]
         logged = log.request(running, proved.caller, link.remote, request.operation)
-        answer = _answer(link, proved, entry, running, request, logged, backups, allow_admin)
+        answer = _answer(
+            link, proved, entry, running, request, logged, backups, allow_admin, protocol
+        )
         work = asyncio.create_task(answer)
         try:
             while not (await asyncio.wait([work], timeout=KEEP_ALIVE_INTERVAL))[0]:
@@ -173,6 +181,7 @@ async def _answer(
     logged: LoggedRequest,
     backups: asyncio.Semaphore,
     allow_admin: bool,
+    protocol: int,
 ) -> OperatorReply:
     operation = request.operation
     try:
@@ -188,6 +197,8 @@ async def _answer(
         result = await perform(running, operation, logged.begin)
         if proved.caller is not None and isinstance(operation, ListTasks):
             result = [replace(it, error_frames="") for it in cast("list[TaskReport]", result)]
+        if protocol < STATES_HEALTH and isinstance(result, GroupReport):
+            result = _to_version_8(result)
         if isasyncgen(result):
             if backups.locked():
                 raise Offline(
@@ -200,6 +211,12 @@ async def _answer(
     except MosaikError as error:
         logged.fail(error)
         return OperatorReply(ReplyKind.ERROR, OutcomeCodec.encode_error(error))
+
+
+def _to_version_8(report: GroupReport) -> GroupReport:
+    """Return the report without the background problems that version 8 would take for ill health."""
+    kept = (it for it in report.problems if not it.is_background or it.code in BACKGROUND_IN_8)
+    return replace(report, problems=tuple(kept))
 
 
 async def _send_blocks(link: Link, pieces: AsyncGenerator[bytes, None]) -> None:

@@ -20,8 +20,9 @@ once, in any order, and answers an empty frame with a possibly empty frame. Thes
 The client of a `Machine` gets the `MachineSpec` in force with the `Welcome`. It gets each later one before
 any result or event that was written under it.
 
-The version is part of the protocol's name. Within a version, a message may gain trailing fields with
-defaults, which older code ignores. A member answers a request of an unknown `Kind` with an error.
+`Hello` says which version the client understands; see `mosaik.replica.bonds.versions`. A message may gain
+trailing fields with defaults, which older code ignores. A member answers a request of an unknown `Kind` with
+an error.
 """
 
 from enum import IntEnum
@@ -34,6 +35,7 @@ from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import MAX_COUNT
+from mosaik.replica.bonds.versions import UNSTATED, ProtocolVersion
 from mosaik.replica.identity.key import GroupKey
 from mosaik.state_machine.protocol.error_site import ErrorSite
 from mosaik.state_machine.protocol.events import EventPage, EventRequest
@@ -103,6 +105,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
         hint: See `key_hint`. It grants nothing, and only selects the reason for a refusal.
         claims: The claims of the client's credential, if ``proof`` is `Credential.proof`.
         is_direct: This is the client's second link, which it can do without; see `mosaik.client.direct`.
+        protocol: The highest version of mosaik's protocol that the client or operator speaks.
     """
 
     proof: _Short
@@ -112,6 +115,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     hint: _Short = b""
     claims: bytes = b""
     is_direct: bool = False
+    protocol: ProtocolVersion = UNSTATED
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -134,13 +138,11 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
         cluster: The id of the member's cluster, or empty if it has none yet.
         is_lost: The member reports `ClusterLost`.
         is_behind: The member's state is being restored or is far behind its log. This is not reported as a
-            ``problem``, because the member still takes commands. mosaik 0.14 neither sends nor reads this.
+            ``problem``, because the member still takes commands.
         usage_flags: The flags that say which new defaults of fields and arguments are in use; see
-            `mosaik.replica.apply.versions.defaults`. mosaik 0.14 neither sends nor reads this.
-        is_loaded: The member answers weak queries, even if it has a ``problem``. It is None from mosaik
-            0.15, which neither sends nor reads this, and which also answers from a state that is not loaded.
-        is_stranded: The member withholds its state, because the group runs as another cluster. mosaik 0.15
-            neither sends nor reads this.
+            `mosaik.replica.apply.versions.defaults`.
+        is_loaded: The member answers weak queries, even if it has a ``problem``.
+        is_stranded: The member withholds its state, because the group runs as another cluster.
     """
 
     leader: PeerId | None
@@ -152,7 +154,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     is_lost: bool = False
     is_behind: bool = False
     usage_flags: tuple[str, ...] = ()
-    is_loaded: bool | None = None
+    is_loaded: bool = True
     is_stranded: bool = False
 
 

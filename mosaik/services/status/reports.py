@@ -23,6 +23,8 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         message: One sentence that says what is wrong.
         remedy: What the operator should do.
         peer: The member concerned, in hex, or None.
+        is_background: True if the problem does not mean ill health, and so is no reason to put off a
+            restart. ``mosaik status --wait`` waits only for the other problems to end.
     """
 
     code: str
@@ -30,6 +32,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     message: str
     remedy: str
     peer: str | None = None
+    is_background: bool = False
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):

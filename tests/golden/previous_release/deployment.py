@@ -82,6 +82,8 @@ class Deployment:
         ]
         self._members: dict[ClusterNode, Release] = {}
         self._clients: dict[Process, Release] = {}
+        #: The highest protocol version that all members have spoken at one time.
+        self._reached = 0
         #: The sources of the releases that have led. Each has left a timer with that key.
         self._leaders: set[str] = set()
 
@@ -155,15 +157,18 @@ class Deployment:
             )
 
     def _assert_no_protocol_is_recorded_early(self) -> None:
-        common = min(each.protocols.highest for each in self._members.values())
         for node in self.cluster:
             recorded = re.findall(r"every member speaks protocol version (\d+)", log_of(node))
-            assert all(int(each) <= common for each in recorded), f"{node.name} has {recorded}"
+            assert all(int(each) <= self._reached for each in recorded), (
+                f"{node.name} has {recorded}"
+            )
 
     async def _start(self, node: ClusterNode, release: Release) -> None:
         with chdir(release.source):
             await node.start(timeout=TIMEOUT)
         self._members[node] = release
+        common = min(each.protocols.highest for each in self._members.values())
+        self._reached = max(self._reached, common)
 
     async def _resume(self, node: ClusterNode, release: Release, *, by_snapshot: bool) -> None:
         await self._start(node, release)

@@ -1,7 +1,11 @@
-"""A group that has a member of the previous release: its fencing tokens, and its default store."""
+"""A group that has a member of the previous release: its tokens, default store and protocol."""
 
 import asyncio
+import subprocess
+import sys
 from contextlib import AsyncExitStack, suppress
+from datetime import UTC, datetime
+from decimal import Decimal
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -12,10 +16,11 @@ from bench.commits import wrapper_of
 from bench.report import ROOT
 from mosaik import Client, Offline, OutcomeUnknown
 from mosaik.machines import Map
-from mosaik.testing import Cluster
+from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.testing import Cluster, ClusterNode
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import log_of
-from tests.golden.previous_release.machines import Ledger, numbers, read_tokens
+from tests.golden.previous_release.machines import Currency, Ledger, Payment, numbers, read_tokens
 from tests.golden.previous_release.mixed_group import lead, operator_of, start
 from tests.platforms import needs_posix
 from tests.waiting import until
@@ -128,3 +133,70 @@ async def test_upgrade_in_turn_under_load_survives_a_kill_of_all(
         await lead(cluster, first)
         found = await asyncio.gather(*(client.query(Map.Get(key)) for key in acknowledged))
         assert found == [int(key.partition("/")[2]) for key in acknowledged]
+
+
+async def test_all_members_go_back_after_the_log_and_a_snapshot_have_recorded_the_new_protocol(
+    tmp_path: Path, previous: Path
+) -> None:
+    cluster = Cluster(
+        tmp_path,
+        machine=f"{Ledger.__module__}:Ledger",
+        consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
+        snapshots={"keep": 1},
+        wrapper=wrapper_of(Path()),
+    )
+    for node in cluster:
+        node.settings["logging"] = {"level": "info"}
+    first, second, third = cluster
+    record = f"every member speaks protocol version {SUPPORTED.highest} "
+    client = partial(
+        Client, cluster.network, bootstrap=cluster.addresses, key=cluster.key, machine=Ledger()
+    )
+    paid: list[Payment] = []
+
+    async def pay_and_audit() -> None:
+        paid.append(Payment("payer", len(paid), Decimal(1), Currency.EUR, datetime.now(UTC)))
+        async with client() as connected:
+            await connected.execute(Ledger.pay(paid[-1]), timeout=TIMEOUT)
+            receipts, _ = await connected.query(Ledger.contents(), timeout=TIMEOUT)
+        assert [each.payment for each in receipts] == paid
+
+    async def restart(release: Path, *nodes: ClusterNode) -> None:
+        await cluster.kill()
+        await start((node, release) for node in nodes)
+        await pay_and_audit()
+
+    try:
+        await restart(previous, *cluster)
+        await restart(ROOT, *cluster)
+        await until(lambda: all(record in log_of(node) for node in cluster), TIMEOUT)
+        await restart(previous, *cluster)  # They replay the record.
+
+        await restart(ROOT, first, second)
+        async with operator_of(cluster) as operator:
+            for node in first, second:
+                await operator.snapshot(node.address)
+        await restart(previous, *cluster)  # Two restore their snapshots, and send one to the third.
+        await lead(cluster, third)
+        await pay_and_audit()
+        async with operator_of(cluster) as operator:
+            assert (await operator.status(third.address)).activity.counters.snapshot_bytes_received
+    finally:
+        await cluster.kill()
+
+
+def test_same_machine_has_the_same_declaration_under_both_releases(previous: Path) -> None:
+    """Otherwise each member would take the other's code for another release of the application."""
+    program = (
+        "from mosaik.replica.apply.kind_choice import kind_of\n"
+        f"from {Ledger.__module__} import SOURCE, Ledger\n"
+        "print(SOURCE, kind_of(Ledger()).code.declaration, sep='\\n')"
+    )
+    old, new = (
+        subprocess.check_output(
+            [*wrapper_of(Path()), sys.executable, "-c", program], cwd=release, text=True
+        ).splitlines()
+        for release in (previous, ROOT)
+    )
+    assert [old[0], new[0]] == [str(previous), str(ROOT)]
+    assert old[1] == new[1]

@@ -27,7 +27,7 @@ JOURNAL = "python://?class=examples.journal:Journal"
 async def _drop_the_old_protocol(deployment: Deployment, releases: Releases) -> None:
     """Once a newer version is recorded, a release may drop the old one. Then it is too late to go back."""
     first, second, third = deployment.cluster
-    for node in deployment.cluster:
+    for node in third, second, first:
         await deployment.replace(node, releases.next)
     await deployment.wait_for_protocol(releases.next.protocols.highest)
     await deployment.replace(first, releases.later)
@@ -36,11 +36,8 @@ async def _drop_the_old_protocol(deployment: Deployment, releases: Releases) -> 
     await deployment.serve(leader=third)
 
 
-async def _roll_back_the_last_member(deployment: Deployment, releases: Releases) -> None:
-    """Its store is the only one that has not gone back yet. No new feature of the protocol is in use."""
+async def _upgrade_the_last_member(deployment: Deployment, releases: Releases) -> None:
     *_, last = deployment.cluster
-    await deployment.replace(last, releases.old)
-    await deployment.serve(leader=last)
     await deployment.replace(last, releases.new)
     await deployment.serve(leader=last)
 
@@ -78,6 +75,10 @@ async def upgrade(
         if new.protocols.highest > old.protocols.highest:
             await deployment.wait_for_protocol(new.protocols.highest)
         await deployment.serve(leader=second)
+
+        # The last member goes back too, and leads from a snapshot that records the new protocol version.
+        await deployment.replace(third, old)
+        await deployment.serve(leader=third)
 
         await ending(deployment, releases)
         await assert_replicas_agree(deployment.cluster)
@@ -118,7 +119,7 @@ async def upgrade_with_encryption(
 ) -> dict[str, int]:
     """With a `backup`, which the old release must restore to the end, the old protocol stays."""
     deployment = Deployment(directory, stores, backup=backup)
-    ending = _roll_back_the_last_member if backup else _drop_the_old_protocol
+    ending = _upgrade_the_last_member if backup else _drop_the_old_protocol
     with encrypted_stores():
         counts = await upgrade(deployment, prepare_releases(directory), ending)
     for node in deployment.cluster:

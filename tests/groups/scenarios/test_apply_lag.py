@@ -197,7 +197,7 @@ async def test_lagging_leader_stays_if_the_others_have_slow_disks(members: Membe
 @pytest.mark.slow
 async def test_leader_stays_if_all_lag_alike(members: Members) -> None:
     leader, announcing, silent = await members.form(3, STABLE)
-    # Like a member of mosaik 0.14, one follower does not say that it is behind.
+    # One follower does not know yet whether it is behind.
     with (
         hold_applying(announcing, silent),
         patch.object(machine_host_of(silent.group).lag, "is_behind", return_value=None),

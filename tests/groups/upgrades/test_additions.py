@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.consensus.membership import bootstrap
 from mosaik.encoding.codec import PlainCodec
@@ -225,7 +226,7 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
         older.join(machine=NOTED, consensus=CONSENSUS | {"bootstrap_expect": 2})
         await until(lambda: any(it.declaration for it in port_of(group).bonds))
         spec = machine_spec_codec.decode(machine_host_of(group).activation.initial_spec())
-    assert spec == applier_of(older.group).code.declaration
+    assert spec == replace(applier_of(older.group).code.declaration, protocol=spec.protocol)
 
 
 @pytest.mark.slow

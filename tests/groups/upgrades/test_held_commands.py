@@ -224,7 +224,6 @@ async def test_feed_of_a_held_command_is_refused(members: Members) -> None:
 async def test_member_refuses_for_a_client_that_does_not_hold_its_commands(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client of 0.14 is one."""
     returns(Dispatcher._hold_reason, "").plant(monkeypatch)
     leader, canary, _ = await members.form(3, machine=OLD)
     await deploy(shop := LARGE_FIELD, canary)

@@ -14,9 +14,9 @@ from mosaik.replica.apply.versions.activation import Activation
 from mosaik.replica.apply.versions.protocol import GroupProtocol
 from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE, V1, V2, Add, speaking
-from tests.planting import Change, edits
+from tests.planting import Change, edits, returns
 from tests.support.members import Member, Members
-from tests.support.probes import applier_of, machine_host_of
+from tests.support.probes import applier_of
 from tests.waiting import until
 
 PREVIOUS: Final = SUPPORTED.highest
@@ -33,8 +33,8 @@ def previous_release() -> AbstractContextManager[None]:
     return speaking(SUPPORTED)
 
 
-def is_allowed(member: Member) -> bool:
-    return machine_host_of(member.group).activation.protocol.allows(NEXT)
+def has_next(member: Member) -> bool:
+    return applier_of(member.group).protocol == NEXT
 
 
 async def recorded(member: Member) -> int:
@@ -47,13 +47,12 @@ async def recorded(member: Member) -> int:
 
 async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(members: Members) -> None:
     member = await members.start(machine=V1)
-    assert is_allowed(member)
+    assert has_next(member)
     await member.group.execute(Add(1))
     await member.group.snapshot()
     with previous_release():  # It records nothing itself.
         await member.restart()
     assert await recorded(member) == NEXT
-    assert not is_allowed(member)
 
 
 async def test_protocol_is_recorded_without_changing_version_in_force(members: Members) -> None:
@@ -61,10 +60,10 @@ async def test_protocol_is_recorded_without_changing_version_in_force(members: M
         member = await members.start(machine=V1)
     before = applier_of(member.group).machine_spec
     await member.restart(machine=V2, consensus=MANUAL_UPGRADE)
-    await until(lambda: is_allowed(member))
+    await until(lambda: has_next(member))
     assert applier_of(member.group).machine_spec == replace(before, protocol=NEXT)
     await member.group.upgrade()
-    assert is_allowed(member)
+    assert has_next(member)
 
 
 @pytest.mark.slow
@@ -83,26 +82,22 @@ async def test_protocol_waits_for_old_observer_and_for_member_without_bond(
     await observer.restart(machine=V1)
     await until(lambda: len(list(observer.group.bonds())) == 2)
     assert await recorded(first) == PREVIOUS
-    assert not is_allowed(first)
     third.join(machine=V1)
-    await until(lambda: all(map(is_allowed, members)))
+    await until(lambda: all(map(has_next, members)))
 
 
 @pytest.mark.slow
-async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_member(
+async def test_recorded_protocol_outlasts_outage_and_rolled_back_member(
     members: Members,
 ) -> None:
     leader, _, other = await members.form(3, machine=V1)
     await other.stop()
     await until(lambda: len(list(leader.group.bonds())) == 1)
-    assert is_allowed(leader)
+    assert await recorded(leader) == NEXT
     with previous_release():
         await other.start()
     await until(lambda: len(list(leader.group.bonds())) == 2)
-    assert not is_allowed(leader)
     assert await recorded(leader) == NEXT
-    await other.restart()
-    assert is_allowed(leader)
 
 
 @pytest.mark.slow
@@ -118,11 +113,11 @@ async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_memb
             edits(GroupProtocol.common_to, "min(", "max("),
         ),
         (
-            test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_member,
-            edits(GroupProtocol.allows, "self._member_bonds()", "()"),
+            test_new_group_starts_with_protocol_and_keeps_it_in_snapshot,
+            returns(GroupProtocol.common_to, PREVIOUS),
         ),
     ],
-    ids=["disconnected member", "old member", "rolled back member"],
+    ids=["disconnected member", "old member", "new group"],
 )
 async def test_scenario_detects_its_planted_bug(
     scenario: Callable[[Members], Awaitable[None]],

@@ -45,7 +45,7 @@ def unmount(bucket: Path) -> Callable[[], object]:
 
 
 def codes(member: Member) -> tuple[str, ...]:
-    return describe_to_peer(replica_of(member.group)).problems
+    return describe_to_peer(replica_of(member.group)).all_problems
 
 
 async def refusal_of(member: Member) -> str:

@@ -6,11 +6,8 @@ from pathlib import Path
 import pytest
 
 from mosaik.cli.cluster.status import _find_obstacle
-from mosaik.services.server.handlers import report_status
-from mosaik.services.server.operations import GetStatus
 from tests.services.status.reports import report_with
 from tests.support.members import Members
-from tests.support.probes import replica_of
 
 
 @pytest.fixture(autouse=True)
@@ -38,15 +35,3 @@ async def test_store_on_tmpfs_is_shown_by_every_member_and_holds_up_nothing(
 async def test_store_in_memory_is_no_problem(members: Members) -> None:
     member = await members.start(storage="memory")
     assert not (await member.group.inspect()).problems
-
-
-@pytest.mark.parametrize("is_known", [True, False])
-async def test_operator_gets_the_problem_only_if_it_knows_the_code(
-    members: Members, is_known: bool
-) -> None:
-    """`mosaik status --wait` of 0.14 would wait for the problem to end."""
-    (member,) = await members.form(1)
-    await report_with(member.group, lambda each: len(each.problems) > 0)
-    request = GetStatus(knows_notices=True, knows_ephemeral_store=is_known)
-    report = await report_status(replica_of(member.group), request)
-    assert ("ephemeral_store" in [each.code for each in report.problems]) == is_known

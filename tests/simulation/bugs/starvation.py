@@ -50,7 +50,8 @@ def busy_sender_shrinks_snapshot_window(patch: pytest.MonkeyPatch) -> None:
     """The receiver takes each late answer for a queue on the link, so the snapshot crawls."""
     original = Window.on_received
 
-    def on_received(self: Window, offset: int, now: float, sent_at: float | None = None) -> None:
-        original(self, offset, now, None)
+    def on_received(self: Window, offset: int, now: float, sent_at: float) -> None:
+        self.loop_lag = float("-inf")  # The link then never counts as clear.
+        original(self, offset, now, sent_at)
 
     replaces(Window.on_received, on_received).plant(patch)

@@ -7,13 +7,13 @@ peer can apply. That is not enough while a member is down. As with etcd's cluste
 records the lowest version of all members in the log, once it has a bond with each. Learners and observers
 count. `Activation` appends it as a part of the `MachineSpec`, and no leader of this release lowers it.
 
-**The version is a permission to write, and not a mode.** The node that builds an entry asks
-`GroupProtocol.allows`. The entry itself says what it means, so a replica never consults the version
-to apply it. Older releases ignore the recorded version, so a group can go back to an older release
-until it has used a new feature.
+**The version is a permission to write, and not a mode.** The entry itself says what it means, so a replica
+never consults the version to apply it. Older releases keep the recorded version and otherwise ignore it, so a
+group can go back to an older release until it has written a new form of entry. No version that this release
+speaks has added one.
 
 A member with an older release may therefore appear after the version was recorded, by a rollback or
-by joining. While that member is connected, no new form of entry is allowed. But the member may find
+by joining. While that member is connected, no new form of entry may be written. But the member may find
 such entries in the log, so **each new form must make older code stop with an error**, as an unknown
 enum value or kind of change does. The same rule applies to a snapshot whose state older code would
 serve wrongly.
@@ -34,10 +34,6 @@ class GroupProtocol:
         self._port = port
         self._applier = applier
         self._own = SUPPORTED.highest
-
-    def allows(self, version: int) -> bool:
-        """Return True if this node may write a log entry that needs protocol version ``version``."""
-        return version <= min(self._applier.protocol, self.common_to(self._member_bonds()))
 
     @property
     def is_newest(self) -> bool:

@@ -1,20 +1,11 @@
-"""The problems that do not make ``mosaik status --wait`` fail.
-
-The codes are listed here, and not taken from the features' files, because an operator needs them without the
-checks, which import the replica.
-"""
+"""The problems that do not mean ill health, and so do not make ``mosaik status --wait`` fail."""
 
 from typing import Final
 
-#: A *notice* is a background problem that mosaik 0.15 does not know, and would take for ill health. So it is
-#: sent neither to that release's members (see `StatusRequest`) nor to its operators (see `GetStatus`).
-#: To add a problem that should fail nothing, list its code here. Nothing else is needed.
-NOTICES: Final = frozenset({"stranded_peer", "voters_dropped"})
-
-#: The problems that are no reason to put off a restart, which may deploy the fix.
+#: The problems that are no reason to put off a restart, which may deploy the fix. The member that has one
+#: says so to its peers and operators, so a new one needs only its code here.
 BACKGROUND_PROBLEMS: Final = frozenset(
     {
-        *NOTICES,
         # The continuous backup
         "backup_lagging",
         "backup_failing",
@@ -70,6 +61,8 @@ BACKGROUND_PROBLEMS: Final = frozenset(
         "code_changed",
         "ephemeral_store",
         "lease_withheld",
+        "stranded_peer",
+        "voters_dropped",
         "zone_holds_quorum",
     }
 )

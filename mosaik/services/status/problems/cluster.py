@@ -33,8 +33,8 @@ TEXTS: Final = {
     "incompatible_release": (
         "critical",
         "This node has turned away {peers}, whose release of mosaik does not run beside its own.",
-        "Do not force a recovery. Give the nodes consecutive releases: from 0.13, upgrade all of them to "
-        "0.14 first, and then to 0.15. If the nodes that were turned away are gone and held no data, "
+        "Do not force a recovery. Give the nodes the same release or consecutive ones, as "
+        "docs/how-to/upgrade-mosaik.md says. If the nodes that were turned away are gone and held no data, "
         "restart this node.",
     ),
     "no_quorum": (

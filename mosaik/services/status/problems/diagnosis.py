@@ -25,7 +25,6 @@ from mosaik.services.status.problems import (
     tasks,
     upgrades,
 )
-from mosaik.services.status.problems.background import NOTICES
 from mosaik.services.status.problems.catalog import DISABLING, problem
 from mosaik.services.status.reports import GroupReport, Problem
 
@@ -46,10 +45,9 @@ def find_problems(
         found = node.with_listen_problem(found, running)
         found = access.with_tickets(found, report)
         found += access.local_problems(running)
-        # It is not among `own_problems`, because a member of 0.14 takes an unknown code for ill health.
         found += store.place_problems(running)
-    # A readiness probe quotes the first problem as its reason, which a notice never is.
-    found.sort(key=lambda each: each.code in NOTICES)
+    # A readiness probe quotes the first problem as its reason, which a background problem never is.
+    found.sort(key=lambda each: each.is_background)
     # Each of these explains a split, and its remedy also ends that split.
     first = "awaiting_members", "stranded"
     found.sort(key=lambda each: (each.severity != "critical", each.code not in first))

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
 from mosaik.services.status.reports import Problem
 
 #: The severity, message and remedy of each problem, by its code.
@@ -12,4 +13,11 @@ def describe(texts: Texts, code: str, peer: str | None = None, **values: object)
     """Return the problem with this code, with ``values`` filled into its texts."""
     severity, message, remedy = texts[code]
     message, remedy = message.format_map(values), remedy.format_map(values)
-    return Problem(code=code, severity=severity, message=message, remedy=remedy, peer=peer)
+    return Problem(
+        code=code,
+        severity=severity,
+        message=message,
+        remedy=remedy,
+        peer=peer,
+        is_background=code in BACKGROUND_PROBLEMS,
+    )

@@ -49,7 +49,7 @@ def replicas_stop_if_all_have_lost_applied_entry() -> None:
     bug("that status has no nonce", edits(step._on_bonded, "core.applied.nonce or ", "")),
 )
 def replica_stops_beside_peer_that_needs_no_confirmation() -> None:
-    """Like mosaik 0.15, n2 sends no request of its own, and takes any status as proof."""
+    """n2 sends no request of its own, and takes any status as proof."""
     current = applied.on_status
 
     def on_status(core: Core, sender: Replica, cluster_id: bytes, status: Status) -> None:

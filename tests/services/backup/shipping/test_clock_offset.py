@@ -39,7 +39,7 @@ async def test_offset_is_reported_and_recorded(
             ("log_time_offset", True)
         ]
         assert _find_obstacle(report, 1, 0) is None
-        assert describe_to_peer(replica_of(group)).problems == ()
+        assert describe_to_peer(replica_of(group)).all_problems == ()
         offsets = [await bucket.read_clock_offset(remote.coverage().runs[-1])]
         remote.objects.clear()
         await until(remote.stored)
