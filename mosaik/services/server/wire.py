@@ -154,7 +154,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     is_lost: bool = False
     is_behind: bool = False
     usage_flags: tuple[str, ...] = ()
-    is_loaded: bool = True
+    is_loaded: bool | None = None
     is_stranded: bool = False
 
 

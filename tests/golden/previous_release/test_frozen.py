@@ -7,12 +7,19 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
+from mosaik.services.server.operator_protocol import Greeting
+from mosaik.services.server.wire import Hello
+from mosaik.services.status import GroupReport
 from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import COMMITS, PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {}
+APPENDED: dict[type[msgspec.Struct], list[str]] = {
+    Hello: [", protocol=8"],
+    Greeting: [", protocol=8"],
+    GroupReport: [", is_background=False"],
+}
 
 
 def begins_with(new: Any, old: Any) -> bool:

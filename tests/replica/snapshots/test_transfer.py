@@ -232,9 +232,7 @@ async def test_bytes_corrupted_in_transit_are_not_installed(members: Members) ->
             return False
         tap.drop = lambda _: False
         (bond,) = bonds_of(new.group)
-        zeros = SnapshotChunk(
-            message.token, message.offset, bytes(len(message.data)), message.sent_at
-        )
+        zeros = SnapshotChunk(message.token, message.offset, bytes(len(message.data)))
         transfers_of(new).on_message(bond, zeros)
         return True
 
