@@ -92,7 +92,9 @@ def node(directory: Path, timeout: float = FOREVER, **more: Any) -> Network:
 
 def stored_in(store: Path) -> Settings:
     url = f"sqlite:///{store.as_posix().lstrip('/')}"
-    return Settings(storage=url, consensus=ConsensusConfig(bootstrap_delay=0.01))
+    return Settings(
+        storage=url, consensus=ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)
+    )
 
 
 @pytest.mark.slow

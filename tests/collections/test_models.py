@@ -57,6 +57,7 @@ class DirectGroup:
             await asyncio.sleep(0)
         for index in range(self.saved[0] if self.saved else 0, len(self.log)):
             self.apply(index + 1)
+        self._running.state.loaded.set(True)
         yield handle
 
     def join(self, *arguments: Any) -> DirectGroup:

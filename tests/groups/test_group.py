@@ -429,8 +429,8 @@ async def test_missing_initial_voters_are_logged(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     await members.join(consensus=fast(bootstrap_expect=3))
-    await until(lambda: "have met" in caplog.text)
-    assert "1 of the 3 nodes that bootstrap_expect asks for have met" in caplog.text
+    await until(lambda: "not bootstrapped yet" in caplog.text)
+    assert "1 of 3 nodes are ready to vote, as bootstrap_expect asks" in caplog.text
 
 
 async def test_log_says_only_of_the_closing_member_that_it_shut_down(

@@ -39,7 +39,7 @@ def test_node_with_json_format_logs_each_event_once(tmp_path: Path) -> None:
     (tmp_path / "mosaik.toml").write_text(
         '[network]\nname = "test"\n[group]\nkey_file = "group.key"\n[consensus]\nbootstrap_delay = 0.1\n'
     )
-    command = [sys.executable, "-m", "mosaik", "node", "--log-format", "json"]
+    command = [sys.executable, "-m", "mosaik", "node", "--log-format", "json", "--storage=memory"]
     events: list[str] = []
     with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as node:
         try:

@@ -68,7 +68,7 @@ async def test_bootstrap_with_too_few_durable_nodes_logs_why_it_waits(
 ) -> None:
     for durable in True, False:
         await members.join(storage=FakeStore(durable=durable), consensus=fast(bootstrap_expect=2))
-    await until(lambda: "in-memory nodes do not count" in warnings(caplog))
+    await until(lambda: "in-memory nodes cannot bootstrap together" in warnings(caplog))
     assert [(await group.inspect()).kind for group in members.groups] == [None, None]
 
 
