@@ -116,7 +116,7 @@ def test_storage_list_shows_builtin_backends() -> None:
             "returned a dict, not a StateMachine",
         ),
         (
-            "[network]\nname = 'x'\n[group]\nkey_file = 'group.key'\nissuer = 'ops'",
+            "[network]\nname = 'x'\ndata_dir = 'd'\n[group]\nkey_file = 'group.key'\nissuer = 'ops'",
             "set [group] issuer_keys",
         ),
         (

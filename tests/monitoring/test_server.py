@@ -70,7 +70,15 @@ def test_node_command_with_a_busy_port_prints_one_line_and_fails(tmp_path: Path)
     )
     with socket.create_server(("127.0.0.1", 0)) as busy:
         address = f"127.0.0.1:{busy.getsockname()[1]}"
-        command = [sys.executable, "-m", "mosaik", "node", "--monitoring", address]
+        command = [
+            sys.executable,
+            "-m",
+            "mosaik",
+            "node",
+            "--storage=memory",
+            "--monitoring",
+            address,
+        ]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     (line,) = done.stderr.splitlines()
     assert f"cannot listen on {address}" in line

@@ -138,7 +138,7 @@ async def test_sigterm_to_a_worker_does_not_stop_mosaik_node(tmp_path: Path) -> 
     GroupKey.generate().write_file(tmp_path / "key")
     node = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "mosaik", "node", "--events", "--key-file", str(tmp_path / "key")),
-        *("--machine", f"{__name__}:machine_with_worker"),
+        *("--storage", "memory", "--machine", f"{__name__}:machine_with_worker"),
         env={**os.environ, "MOSAIK_NETWORK__NAME": "n", "MOSAIK_CONSENSUS__BOOTSTRAP_DELAY": "0.3"},
         cwd=ROOT,
         stdout=subprocess.PIPE,
