@@ -62,6 +62,15 @@ def test_web_member_connects_after_setup_and_its_status_is_the_nodes(host: Host)
     assert host.log.endswith("stopped\n")
 
 
+@pytest.mark.slow
+def test_member_on_a_port_that_the_supervisor_picked_bootstraps_alone(host: Host) -> None:
+    defaults = CONFIG.replace("bootstrap_expect = 1", "").replace('url = "sqlite"', "")
+    (host.directory / "mosaik.toml").write_text(defaults)
+    host.start(command=[sys.executable, "-c", WEB_APPLICATION])
+    assert host.process.communicate(timeout=TIMEOUT)[0] == "Client 1\n"
+    assert (host.directory / "data" / "sqlite.db").exists()
+
+
 @needs_signals
 def test_sighup_deploys_only_changed_code_that_the_group_accepts(host: Host) -> None:
     host.release("one")
