@@ -32,10 +32,10 @@ LIMITS: Final = {
     # The conformance kit and the kills, on every backend.
     "tests/replica/snapshots/test_kills.py": inf,
     "tests/campaigns/workloads/test_kills.py": inf,
-    "tests/storage/adapter/test_adapter.py::test_documented_store_passes_rule": inf,
+    "tests/storage/adapter/test_adapter.py::test_documented_store_passes_rule": 4.0,
     "tests/storage/backends/rocksdb/test_wal_records.py::test_saved_copy_survives_a_kill": inf,
     "tests/storage/backends/sql/test_server_settings.py::test_killed_server": inf,
-    "tests/storage/backends/sql/test_server.py": inf,
+    "tests/storage/backends/sql/test_server.py": 4.0,
     "tests/storage/durability/test_crash.py": inf,
     "tests/testing/storage/test_conformance.py": inf,
     "tests/testing/storage/test_race.py": inf,
@@ -44,7 +44,11 @@ LIMITS: Final = {
     # Upgrades of mosaik, and a rolling upgrade of an application on real processes.
     "tests/golden/": inf,
     "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
-    "tests/golden/previous_release/test_old_stores.py": 5.0,
+    "tests/golden/previous_release/test_old_stores.py": 3.0,
+    # The rolling upgrade goes both ways too. It does not begin with a group in memory.
+    "tests/golden/previous_release/test_commit_hint.py": 1.0,
+    "tests/golden/previous_release/test_mixed_group.py": 1.0,
+    "tests/golden/previous_release/test_mixed_group.py::test_upgrade_in_turn": inf,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
     # Any new import of Python's thread pool breaks this.
@@ -52,7 +56,7 @@ LIMITS: Final = {
     # The types of the documented `StateMachine`, which `make check` does not see.
     "tests/docs/test_types.py": inf,
     # The conventions of the source files, which any change can break.
-    "tests/test_tidy.py": inf,
+    "tests/test_tidy.py": 10.0,
     # The number of calls that a write and a read take.
     "tests/cost/test_calls.py::test_calls_per_operation_stay_near_recorded_counts": inf,
     # Some seeds of each simulator.
