@@ -18,7 +18,7 @@ from pydantic import BaseModel, Field, create_model, field_validator
 from bench.alternation import in_turns
 from bench.report import table
 from mosaik import Machine, command
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
 
 __all__ = ["run"]
 

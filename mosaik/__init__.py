@@ -19,6 +19,7 @@ The packages form five layers. Each package imports only those that are listed b
 * `transport`: authenticated connections between nodes.
 * `tickets`: the tickets that admit a node, and their validators.
 * `discovery`: the gossip by which nodes find each other.
+* `protocol`: the keys, messages and reports that a member and its callers share.
 * `replica`: one running member, which connects consensus to its store, its peers and its state machine.
 * `services`: the status, the server for clients, the backup and the other services of a replica.
 * `groups`: the builder and the `Group` handle that an application holds.
@@ -111,6 +112,8 @@ if TYPE_CHECKING:
     from mosaik.primitives.encryption import EncryptionKey
     from mosaik.primitives.ids import Digest, PeerId
     from mosaik.primitives.position import Applied, Cursor, Index, IndexRange, Term
+    from mosaik.state_machine.noop import NoOp
+    from mosaik.state_machine.protocol.state_machine import StateMachine
     from mosaik.state_machine.values.unknown import Unknown
     from mosaik.storage import (
         AsyncStorage,
@@ -150,6 +153,7 @@ __all__ = [
     "MosaikError",
     "Network",
     "NetworkError",
+    "NoOp",
     "Offline",
     "Operator",
     "OutcomeUnknown",
@@ -165,6 +169,7 @@ __all__ = [
     "StoredAs",
     "Table",
     "SnapshotPolicy",
+    "StateMachine",
     "StorageError",
     "TaskRun",
     "Term",
@@ -208,12 +213,14 @@ _HOMES = {
     "Machine": _MACHINES,
     "Table": _MACHINES,
     "Network": "mosaik.network",
+    "NoOp": "mosaik.state_machine.noop",
     "Operator": "mosaik.client.operator",
     "PeerId": _DIGEST,
     "Retired": "mosaik.encoding.records",
     "Since": "mosaik.encoding.records",
     "StoredAs": "mosaik.encoding.records",
     "SnapshotPolicy": _GROUPS,
+    "StateMachine": "mosaik.state_machine.protocol.state_machine",
     "Term": _CURSOR,
     "Unknown": "mosaik.state_machine.values.unknown",
     "backfill": _MACHINES,

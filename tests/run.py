@@ -50,6 +50,7 @@ OTHER_TESTS: Final = {
     "groups": ("campaigns", "processes", "simulation/selftest"),
     "machines": ("cli/schema", "groups/upgrades", "processes/tasks", "campaigns/workloads/tasks"),
     "network": ("test_network.py",),
+    "protocol": ("client", "services/server"),
     "replica": ("groups", "campaigns", "processes", "simulation/selftest"),
     "services": ("client", "monitoring"),
     "state_machine": ("groups/upgrades",),

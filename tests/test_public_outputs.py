@@ -13,7 +13,7 @@ from mosaik import GroupKey, MosaikError, Network
 from mosaik.collections import Dict
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
-from mosaik.replica.identity.key import shared_secret
+from mosaik.protocol.identity.key import shared_secret
 from mosaik.tickets import Hs256, Jwt, JwtTicketBuilder
 from tests.monitoring.endpoint import http_client
 from tests.support.members import Member, Members, Settings

@@ -1,7 +1,7 @@
 """Small files whose contents are valid only while the process that wrote them holds a lock on them.
 
 A follower uses them to tell the application's workers on its host which Raft term it is in; see
-`mosaik.replica.witness`. They work only on Linux.
+`mosaik.protocol.calls.witness`. They work only on Linux.
 
 Theory of operation
 -------------------

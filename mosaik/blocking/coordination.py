@@ -21,7 +21,7 @@ from mosaik.blocking.loop import current
 from mosaik.coordination.target import MEMBER_TIMEOUT
 from mosaik.coordination.watching import DEFAULT_TIMEOUT
 from mosaik.errors import LeaseLost
-from mosaik.replica.calls.results import Consistency
+from mosaik.protocol.calls.results import Consistency
 from mosaik.state_machine.protocol.events import Event
 
 A = TypeVar("A")

@@ -7,13 +7,13 @@ from typing import Any, Generic, TypeVar, overload
 from mosaik.blocking.handle import Attribute, Executing, Handle, call, read, waits
 from mosaik.blocking.limits import Failure, query_failure, write_failure
 from mosaik.groups import group as aio
-from mosaik.groups import tasks as aio_tasks
-from mosaik.groups import timers as aio_timers
 from mosaik.groups import when as aio_when
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index
-from mosaik.replica.calls.results import Consistency, QueryResultAt
-from mosaik.replica.identity.config import ConsensusConfig, GroupConfig
+from mosaik.protocol.calls.results import Consistency, QueryResultAt
+from mosaik.protocol.identity.config import ConsensusConfig, GroupConfig
+from mosaik.protocol.operators import tasks as aio_tasks
+from mosaik.protocol.operators import timers as aio_timers
 from mosaik.replica.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.state_machine.protocol.calls import Returning
 

@@ -38,10 +38,10 @@ from mosaik._util.validation import Seconds, seconds
 from mosaik.blocking.limits import Failure, Limit, wait_failure, write_failure
 from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError, Rejected
-from mosaik.groups.importing import ROW_TIMEOUT, Import
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.position import Applied
-from mosaik.replica.calls.results import AppliedRange
+from mosaik.protocol.calls.importing import ROW_TIMEOUT, Import
+from mosaik.protocol.calls.results import AppliedRange
 from mosaik.state_machine.protocol.calls import Returning
 
 A = TypeVar("A")

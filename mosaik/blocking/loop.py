@@ -61,8 +61,8 @@ from mosaik._util.loops import new_event_loop, replace_default_executor
 from mosaik.blocking.limits import Limit
 from mosaik.blocking.switch_interval import StarvationWatch
 from mosaik.errors import ConfigError, GroupTerminated
-from mosaik.replica.calls.doubt import without_effect
-from mosaik.replica.calls.trust import is_blocking_call
+from mosaik.protocol.calls.doubt import without_effect
+from mosaik.protocol.calls.trust import is_blocking_call
 
 _logger = get_logger("mosaik.blocking")
 

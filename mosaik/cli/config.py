@@ -18,7 +18,7 @@ from mosaik.errors import ConfigError
 if TYPE_CHECKING:
     from mosaik.groups import GroupKey
     from mosaik.machines import StateMachine
-    from mosaik.replica.identity.config import GroupConfig
+    from mosaik.protocol.identity.config import GroupConfig
 
 #: Read if neither ``--config`` nor the environment names a file.
 DEFAULT_FILE: Final = "mosaik.toml"
@@ -105,7 +105,7 @@ def load_group(config: Config) -> tuple[GroupConfig, StateMachine[Any, Any, Any]
     """
     from mosaik.discovery.node_tickets import build_validator
     from mosaik.groups import ConsensusConfig
-    from mosaik.replica.identity.config import GroupConfig
+    from mosaik.protocol.identity.config import GroupConfig
 
     key, machine = load_key_and_machine(config)
     consensus = ConsensusConfig.from_mapping(config.consensus.settings())

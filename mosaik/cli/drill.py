@@ -39,7 +39,7 @@ from mosaik.groups import Group
 from mosaik.machines import StateMachine
 from mosaik.network import Network
 from mosaik.primitives.encryption import keys_in_use
-from mosaik.replica.identity.config import GroupConfig
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.storage.backup.point import Moment, Point, format_time, parse_point
 from mosaik.transport.memory import MemoryHub
 

@@ -14,8 +14,8 @@ from mosaik.cli.output import format_fields, print_result
 from mosaik.errors import ConfigError
 from mosaik.primitives.encryption import FILE_PREFIX, EncryptionKey
 from mosaik.primitives.peer import SecretKey
-from mosaik.replica.identity.credential import Credential
-from mosaik.replica.identity.key import GroupKey, read_key_or_credential
+from mosaik.protocol.identity.credential import Credential
+from mosaik.protocol.identity.key import GroupKey, read_key_or_credential
 from mosaik.tickets import (
     EdDsaSigningKey,
     Es256SigningKey,

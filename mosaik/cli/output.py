@@ -26,7 +26,7 @@ from mosaik.errors import ConfigError, RemoteTraceback
 if TYPE_CHECKING:
     from rich.progress import Progress
 
-    from mosaik.services.status import GroupReport
+    from mosaik.protocol.reports.group import GroupReport
 
 
 #: The value of a quarantined replica's ``quarantined`` field in a report.

@@ -6,8 +6,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.errors import ConfigError
-from mosaik.replica.apply.row_messages import Edit
-from mosaik.services.server.operations import ApplyCorrection
+from mosaik.protocol.operators.operations import ApplyCorrection
+from mosaik.protocol.operators.row_messages import Edit
 
 #: The limit for the encoded edits. With the reason, they must fit into an operator's request.
 MAX_EDITS_BYTES: Final = 240 * 1024

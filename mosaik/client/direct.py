@@ -45,10 +45,10 @@ from mosaik.client.handshake import Credentials
 from mosaik.errors import CodecError, LinkClosed, MosaikError, ProtocolViolation
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Index
-from mosaik.replica.calls.results import Pending, QueryResultAt
-from mosaik.services.server.lanes import Lanes
-from mosaik.services.server.outcome_codec import OutcomeCodec
-from mosaik.services.server.wire import (
+from mosaik.protocol.calls.results import Pending, QueryResultAt
+from mosaik.protocol.clients.lanes import Lanes
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
+from mosaik.protocol.clients.wire import (
     IDLE_TIMEOUT,
     Outcome,
     Reply,

@@ -96,8 +96,8 @@ def parent_witness_files() -> LockedFiles | None:
     """Return the directory in which the parent node publishes its Raft term, or None if there is none.
 
     A client sends that term with its queries, which can save the leader a round of heartbeats; see
-    `mosaik.replica.witness`. Every client may look there, however it was configured, because each file is
-    named after its cluster.
+    `mosaik.protocol.calls.witness`. Every client may look there, however it was configured, because each
+    file is named after its cluster.
     """
     try:
         return msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode).witness_files

@@ -37,7 +37,7 @@ from mosaik.errors import (
     PermissionDenied,
 )
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.services.server.wire import Member
+from mosaik.protocol.clients.wire import Member
 from mosaik.transport.contract import CloseReason, Link
 
 #: The most addresses that are learned from members.

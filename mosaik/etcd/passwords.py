@@ -17,7 +17,7 @@ from typing import Final
 
 from mosaik.errors import CodecError, ConfigError, PermissionDenied
 from mosaik.etcd.status import Code, StatusError, invalid, invalid_token
-from mosaik.replica.identity.credential import Credential, claims_codec
+from mosaik.protocol.identity.credential import Credential, claims_codec
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.server.admission import Pass, report_denial
 

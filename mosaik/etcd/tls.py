@@ -14,8 +14,8 @@ from mosaik._util.given_paths import refuse_secret
 from mosaik.config import EtcdSection
 from mosaik.errors import ConfigError
 from mosaik.primitives.session_header import MAX_NAME
-from mosaik.replica.telemetry.expiries import expiry
-from mosaik.replica.telemetry.expiry_reports import ExpiryReport
+from mosaik.protocol.reports.expiries import ExpiryReport
+from mosaik.replica.expiries import expiry
 
 #: What `cryptography` raises for a certificate that only OpenSSL can read.
 UNREADABLE: Final = (ValueError, x509.InvalidVersion, UnsupportedAlgorithm)

@@ -26,18 +26,9 @@ if TYPE_CHECKING:
     from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
     from mosaik.groups.group import Group
     from mosaik.groups.manager import Groups
-    from mosaik.groups.tasks import Tasks
-    from mosaik.groups.timers import Timers
     from mosaik.groups.when import When
-    from mosaik.replica.apply.sweep_reports import SweepReport
-    from mosaik.replica.apply.task_reports import (
-        TaskCounts,
-        TaskFunctionReport,
-        TaskReport,
-    )
-    from mosaik.replica.bonds.interface import Bond, Bonds, BondTermination
-    from mosaik.replica.calls.results import AppliedRange, Consistency, Pending, QueryResultAt
-    from mosaik.replica.identity.config import (
+    from mosaik.protocol.calls.results import AppliedRange, Consistency, Pending, QueryResultAt
+    from mosaik.protocol.identity.config import (
         ConsensusConfig,
         ConsensusConfigBuilder,
         GroupConfig,
@@ -46,33 +37,41 @@ if TYPE_CHECKING:
         Observer,
         Reluctant,
     )
-    from mosaik.replica.identity.credential import Credential
-    from mosaik.replica.identity.key import GroupKey
-    from mosaik.replica.snapshots.policy import SnapshotPolicy
-    from mosaik.services.backup.reports import (
+    from mosaik.protocol.identity.credential import Credential
+    from mosaik.protocol.identity.key import GroupKey
+    from mosaik.protocol.operators.tasks import Tasks
+    from mosaik.protocol.operators.timers import Timers
+    from mosaik.protocol.reports.activity import ActivityReport, Counters, EventReport, Histogram
+    from mosaik.protocol.reports.backup import (
         BackupPurgeReport,
         BackupReport,
         RestorableRange,
     )
-    from mosaik.services.operations.reports import TimerReport
-    from mosaik.services.purge.reports import MemberPurgeReport, PurgeReport
-    from mosaik.services.status import (
-        ActivityReport,
+    from mosaik.protocol.reports.expiries import ExpiryReport
+    from mosaik.protocol.reports.group import (
         AttributeSize,
-        Counters,
-        EventReport,
-        ExpiryReport,
         GroupReport,
-        Histogram,
-        LimitReport,
         LogReport,
         MemberReport,
         Problem,
-        ResourceReport,
         SnapshotReport,
         TransferReport,
     )
+    from mosaik.protocol.reports.limits import LimitReport
+    from mosaik.protocol.reports.operations import TimerReport
+    from mosaik.protocol.reports.purge import MemberPurgeReport, PurgeReport
+    from mosaik.protocol.reports.resources import ResourceReport
+    from mosaik.protocol.reports.sweeps import SweepReport
+    from mosaik.protocol.reports.tasks import (
+        TaskCounts,
+        TaskFunctionReport,
+        TaskReport,
+    )
+    from mosaik.replica.bonds.interface import Bond, Bonds, BondTermination
+    from mosaik.replica.snapshots.policy import SnapshotPolicy
+    from mosaik.state_machine.noop import NoOp
     from mosaik.state_machine.protocol.call_health import CallReport
+    from mosaik.state_machine.protocol.state_machine import StateMachine
     from mosaik.tickets.validator import TicketValidator
 
 __all__ = [
@@ -103,6 +102,7 @@ __all__ = [
     "LogReport",
     "MachineStage",
     "MemberReport",
+    "NoOp",
     "Normal",
     "Observer",
     "Pending",
@@ -112,6 +112,7 @@ __all__ = [
     "QueryResultAt",
     "SnapshotPolicy",
     "SnapshotReport",
+    "StateMachine",
     "StorageStage",
     "SweepReport",
     "CallReport",
@@ -131,56 +132,58 @@ __all__ = [
 
 #: The names are imported on first use, so that a client does not load consensus and storage.
 _HOMES = {
-    "ActivityReport": "mosaik.services.status",
-    "AppliedRange": "mosaik.replica.calls.results",
-    "AttributeSize": "mosaik.services.status",
-    "BackupPurgeReport": "mosaik.services.backup.reports",
-    "BackupReport": "mosaik.services.backup.reports",
+    "ActivityReport": "mosaik.protocol.reports.activity",
+    "AppliedRange": "mosaik.protocol.calls.results",
+    "AttributeSize": "mosaik.protocol.reports.group",
+    "BackupPurgeReport": "mosaik.protocol.reports.backup",
+    "BackupReport": "mosaik.protocol.reports.backup",
     "Bond": "mosaik.replica.bonds.interface",
     "BondTermination": "mosaik.replica.bonds.interface",
     "Bonds": "mosaik.replica.bonds.interface",
     "CallReport": "mosaik.state_machine.protocol.call_health",
-    "ConsensusConfig": "mosaik.replica.identity.config",
-    "ConsensusConfigBuilder": "mosaik.replica.identity.config",
-    "Consistency": "mosaik.replica.calls.results",
-    "Counters": "mosaik.services.status",
-    "Credential": "mosaik.replica.identity.credential",
-    "EventReport": "mosaik.services.status",
-    "ExpiryReport": "mosaik.services.status",
-    "ResourceReport": "mosaik.services.status",
+    "ConsensusConfig": "mosaik.protocol.identity.config",
+    "ConsensusConfigBuilder": "mosaik.protocol.identity.config",
+    "Consistency": "mosaik.protocol.calls.results",
+    "Counters": "mosaik.protocol.reports.activity",
+    "Credential": "mosaik.protocol.identity.credential",
+    "EventReport": "mosaik.protocol.reports.activity",
+    "ExpiryReport": "mosaik.protocol.reports.expiries",
+    "ResourceReport": "mosaik.protocol.reports.resources",
     "Group": "mosaik.groups.group",
-    "GroupConfig": "mosaik.replica.identity.config",
-    "GroupKey": "mosaik.replica.identity.key",
-    "GroupReport": "mosaik.services.status",
+    "GroupConfig": "mosaik.protocol.identity.config",
+    "GroupKey": "mosaik.protocol.identity.key",
+    "GroupReport": "mosaik.protocol.reports.group",
     "Groups": "mosaik.groups.manager",
-    "Histogram": "mosaik.services.status",
+    "Histogram": "mosaik.protocol.reports.activity",
     "KeyStage": "mosaik.groups.builder",
-    "LeadershipPreference": "mosaik.replica.identity.config",
-    "LimitReport": "mosaik.services.status",
-    "LogReport": "mosaik.services.status",
+    "LeadershipPreference": "mosaik.protocol.identity.config",
+    "LimitReport": "mosaik.protocol.reports.limits",
+    "LogReport": "mosaik.protocol.reports.group",
     "MachineStage": "mosaik.groups.builder",
-    "MemberPurgeReport": "mosaik.services.purge.reports",
-    "MemberReport": "mosaik.services.status",
-    "Normal": "mosaik.replica.identity.config",
-    "Observer": "mosaik.replica.identity.config",
-    "Pending": "mosaik.replica.calls.results",
-    "Problem": "mosaik.services.status",
-    "PurgeReport": "mosaik.services.purge.reports",
-    "QueryResultAt": "mosaik.replica.calls.results",
-    "Reluctant": "mosaik.replica.identity.config",
-    "RestorableRange": "mosaik.services.backup.reports",
+    "MemberPurgeReport": "mosaik.protocol.reports.purge",
+    "MemberReport": "mosaik.protocol.reports.group",
+    "NoOp": "mosaik.state_machine.noop",
+    "Normal": "mosaik.protocol.identity.config",
+    "Observer": "mosaik.protocol.identity.config",
+    "Pending": "mosaik.protocol.calls.results",
+    "Problem": "mosaik.protocol.reports.group",
+    "PurgeReport": "mosaik.protocol.reports.purge",
+    "QueryResultAt": "mosaik.protocol.calls.results",
+    "Reluctant": "mosaik.protocol.identity.config",
+    "RestorableRange": "mosaik.protocol.reports.backup",
     "SnapshotPolicy": "mosaik.replica.snapshots.policy",
-    "SnapshotReport": "mosaik.services.status",
+    "SnapshotReport": "mosaik.protocol.reports.group",
+    "StateMachine": "mosaik.state_machine.protocol.state_machine",
     "StorageStage": "mosaik.groups.builder",
-    "SweepReport": "mosaik.replica.apply.sweep_reports",
-    "TaskCounts": "mosaik.replica.apply.task_reports",
-    "TaskFunctionReport": "mosaik.replica.apply.task_reports",
-    "TaskReport": "mosaik.replica.apply.task_reports",
-    "Tasks": "mosaik.groups.tasks",
+    "SweepReport": "mosaik.protocol.reports.sweeps",
+    "TaskCounts": "mosaik.protocol.reports.tasks",
+    "TaskFunctionReport": "mosaik.protocol.reports.tasks",
+    "TaskReport": "mosaik.protocol.reports.tasks",
+    "Tasks": "mosaik.protocol.operators.tasks",
     "TicketValidator": "mosaik.tickets.validator",
-    "TimerReport": "mosaik.services.operations.reports",
-    "Timers": "mosaik.groups.timers",
-    "TransferReport": "mosaik.services.status",
+    "TimerReport": "mosaik.protocol.reports.operations",
+    "Timers": "mosaik.protocol.operators.timers",
+    "TransferReport": "mosaik.protocol.reports.group",
     "When": "mosaik.groups.when",
 }
 

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar, cast
 
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
-from mosaik.replica.calls.results import Pending, Watch
+from mosaik.protocol.calls.results import Pending, Watch
 from mosaik.replica.state import GroupState
 
 P = TypeVar("P", Index, Cursor)

@@ -17,9 +17,9 @@ from typing import Final
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.monitoring.monitor import Monitor, NodeStatus
-from mosaik.replica.telemetry.activity import TASK_BOUNDS, Latencies
-from mosaik.services.backup.reports import BackupReport
-from mosaik.services.status import GroupReport, Histogram, MemberReport
+from mosaik.protocol.reports.activity import TASK_BOUNDS, Histogram, Latencies
+from mosaik.protocol.reports.backup import BackupReport
+from mosaik.protocol.reports.group import GroupReport, MemberReport
 from mosaik.services.status.limits import NODE_LIMITS
 from mosaik.services.status.problems.catalog import CATALOG
 from mosaik.streams import StreamStats

@@ -26,12 +26,12 @@ from msgspec.structs import replace
 from mosaik._system.memory import resident_bytes
 from mosaik._version import __version__
 from mosaik.discovery import Discovery
+from mosaik.protocol.reports.activity import ActivityReport, Histogram, Latencies
+from mosaik.protocol.reports.group import GroupReport, Problem
+from mosaik.protocol.reports.resources import ResourceReport
 from mosaik.replica.bonds.statuses import PeerStatuses
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.telemetry.activity import Latencies
-from mosaik.replica.telemetry.resource_reports import ResourceReport
 from mosaik.replica.turns import SLICE
-from mosaik.services.status import ActivityReport, GroupReport, Histogram, Problem
 from mosaik.services.status.build import build_report
 from mosaik.services.status.problems.catalog import problem
 from mosaik.services.status.roster import Roster, Totals

@@ -1,6 +1,6 @@
 """`Pack`, a command that bundles many calls of a `Machine` into one log entry, for bulk imports.
 
-`mosaik.groups.importing` sends such commands.
+`mosaik.protocol.calls.importing` sends such commands.
 """
 
 from collections.abc import Callable

@@ -13,7 +13,7 @@ from mosaik.primitives.position import Count
 class Testimony(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A follower's statement of its current Raft term, by which the leader can confirm that it still leads.
 
-    See `mosaik.replica.witness`.
+    See `mosaik.protocol.calls.witness`.
     """
 
     group: bytes

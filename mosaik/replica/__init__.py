@@ -14,12 +14,10 @@ Each entry imports only those below it.
 * `service` is the interface through which `mosaik.services` follow its life.
 * `log/` opens, writes and repairs the log.
 * `state` holds what handles can observe, and `rotation` retires old group keys.
-* `telemetry/` has counters, events and limits for the status.
+* `expiries` tracks when tickets and credentials end, for the status.
 * `bonds/` connects the members.
 * `sessions/` applies each command once.
-* `node` is what a replica needs of its `Network`, `witness` lets workers on a host confirm the leader, and
-  `turns` schedules the driver.
-* `identity/` and `calls/` have the types that clients need too.
+* `node` is what a replica needs of its `Network`, and `turns` schedules the driver.
 
 Everything here runs on the event loop. Only the work on the store, snapshots and files runs on threads.
 design/architecture.md follows a command through these parts.

@@ -10,11 +10,11 @@ from collections.abc import Sequence, Sized
 from pathlib import Path
 from typing import Final
 
+from mosaik.protocol.reports.activity import Activity
 from mosaik.replica.log.open import OpenedLog
 from mosaik.replica.node import HostNode
 from mosaik.replica.rotation import RetiredKeys
 from mosaik.replica.snapshots.manager import SnapshotManager
-from mosaik.replica.telemetry.activity import Activity
 
 #: Seconds between two checks. With many groups, the second value bounds the node's total effort.
 _INTERVAL: Final = 2.0

@@ -24,8 +24,8 @@ from typing import Final
 
 from mosaik._util.loops import run_io
 from mosaik.errors import StorageUnavailable
-from mosaik.replica.identity.config import GroupConfig
-from mosaik.replica.telemetry.activity import Activity
+from mosaik.protocol.identity.config import GroupConfig
+from mosaik.protocol.reports.activity import Activity
 from mosaik.storage.data_dir.retired_keys import KeyFloor
 
 

@@ -18,14 +18,14 @@ from mosaik.errors import ClusterLost, GroupTerminated
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
+from mosaik.protocol.calls.doubt import without_effect
+from mosaik.protocol.calls.results import Pending, Watch
+from mosaik.protocol.reports.activity import Activity, IndexTimer
+from mosaik.protocol.reports.limits import NodeLimits
+from mosaik.protocol.reports.resources import ResourceReport
 from mosaik.replica.bonds.bond import Bond, BondTable
 from mosaik.replica.bonds.interface import BondTermination
-from mosaik.replica.calls.doubt import without_effect
-from mosaik.replica.calls.results import Pending, Watch
-from mosaik.replica.telemetry.activity import Activity, IndexTimer
-from mosaik.replica.telemetry.expiries import Expiries
-from mosaik.replica.telemetry.limits import NodeLimits
-from mosaik.replica.telemetry.resource_reports import ResourceReport
+from mosaik.replica.expiries import Expiries
 
 #: A member is lagging if its log or its state lacks an entry that was committed this many seconds ago.
 LAG_SECONDS: Final = 5

@@ -18,7 +18,7 @@ from mosaik._util.validation import MAX_NAME
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry
-from mosaik.replica.identity.key import GroupKey
+from mosaik.protocol.identity.key import GroupKey
 
 
 class StreamKey:

@@ -10,8 +10,8 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik._util.validation import check_name
 from mosaik.discovery.discovery import DiscoveryService
 from mosaik.errors import ConfigError, MosaikError
-from mosaik.replica.identity.key import GroupKey
-from mosaik.replica.identity.key_uses import KeyUses
+from mosaik.protocol.identity.key import GroupKey
+from mosaik.protocol.identity.key_uses import KeyUses
 from mosaik.streams import wire
 from mosaik.streams.builder import ConsumerBuilder, ProducerBuilder
 from mosaik.streams.endpoint import StreamNode, close_reason, log

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik.primitives.peer import PeerEntry
-from mosaik.replica.calls.results import Watch
+from mosaik.protocol.calls.results import Watch
 
 Predicate = Callable[[PeerEntry], bool]
 

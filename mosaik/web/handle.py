@@ -9,7 +9,7 @@ from mosaik.errors import Rejected
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Applied
-from mosaik.replica.calls.results import AppliedRange, Consistency, Pending, QueryResultAt
+from mosaik.protocol.calls.results import AppliedRange, Consistency, Pending, QueryResultAt
 from mosaik.state_machine.protocol.calls import Returning
 
 C_contra = TypeVar("C_contra", contravariant=True)

@@ -25,11 +25,11 @@ from mosaik.admin.state.reader import CheckedStateReader
 from mosaik.cli import main
 from mosaik.errors import NotRetained, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.services.backup.bucket import plan
-from mosaik.services.backup.bucket.bucket import Bucket, Listed, open_bucket
-from mosaik.services.backup.bucket.end_marker import END_MARKER, ListingEnd
-from mosaik.services.backup.bucket.names import BackupObject
-from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.storage.backup.bucket import plan
+from mosaik.storage.backup.bucket.bucket import Bucket, Listed, open_bucket
+from mosaik.storage.backup.bucket.end_marker import END_MARKER, ListingEnd
+from mosaik.storage.backup.bucket.names import BackupObject
+from mosaik.storage.backup.bucket.run_format import RunHeader
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.format import BackupHeader
 from mosaik.storage.backup.point import Moment
@@ -38,8 +38,8 @@ from tests.admin.logs import entries_of
 from tests.admin.notes import Notes
 from tests.planting import Bug, bug, edits, returns
 from tests.replica.snapshots.sole_voter import running
-from tests.services.backup.bucket.logs import Log, corrupt, put_backup
-from tests.services.backup.bucket.short import end_listings_early
+from tests.storage.backup.bucket.logs import Log, corrupt, put_backup
+from tests.storage.backup.bucket.short import end_listings_early
 
 KEY = EncryptionKey(bytes(32))
 

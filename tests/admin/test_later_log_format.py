@@ -8,9 +8,9 @@ import pytest
 
 from mosaik.cli import main
 from mosaik.primitives.hard_state import LOG_FORMAT, HardState
-from mosaik.services.backup.bucket.bucket import open_bucket
-from mosaik.services.backup.bucket.run_format import RunHeader
-from tests.services.backup.bucket import logs
+from mosaik.storage.backup.bucket.bucket import open_bucket
+from mosaik.storage.backup.bucket.run_format import RunHeader
+from tests.storage.backup.bucket import logs
 
 
 @pytest.mark.parametrize("options", [[], ["--dry-run"]])

@@ -16,7 +16,7 @@ from mosaik.admin.force_new.plan import make_plan
 from mosaik.admin.rebind import rebind_store
 from mosaik.cli import main
 from mosaik.machines import Counter
-from mosaik.replica.identity.config import GroupConfig
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.storage import LogIdentity
 from mosaik.testing import read_log
 from mosaik.transport.identity import Identity

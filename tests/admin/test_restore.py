@@ -24,8 +24,8 @@ from mosaik.admin.snapshots import run_blocking
 from mosaik.errors import CorruptEntry, InvalidSnapshot, StorageFull
 from mosaik.primitives.encryption import BLOCK_SIZE, Keys, using_keys
 from mosaik.primitives.hard_state import HardState, SnapshotMetadata
-from mosaik.services.backup.bucket.bucket import open_bucket
-from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.storage.backup.bucket.bucket import open_bucket
+from mosaik.storage.backup.bucket.run_format import RunHeader
 from mosaik.storage.backup.checked import LogReader, check_backup
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
@@ -34,7 +34,7 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 from tests.planting import Bug, bug, edits
-from tests.services.backup.bucket.logs import CLUSTER, PEER, Log, put_backup
+from tests.storage.backup.bucket.logs import CLUSTER, PEER, Log, put_backup
 
 KEYS = (EncryptionKey(bytes(32)),)
 STATE = Random(0).randbytes(2000)

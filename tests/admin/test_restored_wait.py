@@ -14,7 +14,7 @@ from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Grant
 from mosaik.primitives.membership import Configuration, Replica, Role
 from mosaik.primitives.membership import Member as Voter
-from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
+from mosaik.protocol.reports.background import BACKGROUND_PROBLEMS
 from tests.planting import returns
 from tests.replica.snapshots.sole_voter import force_new_cluster
 from tests.support.members import AnyGroup, Member, Members, Settings

@@ -16,8 +16,8 @@ from mosaik.errors import NotRetained, StorageError
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.entry import EntryKind
+from mosaik.protocol.operators.operations import Revoke
 from mosaik.services.server.handlers import run_operation
-from mosaik.services.server.operations import Revoke
 from mosaik.storage.backup.point import Moment, parse_point
 from tests.admin.logs import entries_of
 from tests.admin.notes import Notes

@@ -28,9 +28,9 @@ from mosaik.errors import ConfigError, GroupError, GroupTerminated
 from mosaik.machines.key_value import GetRevision, KeyValueRejected, Range
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.peer import SecretKey
-from mosaik.replica.witness import WitnessReader
+from mosaik.protocol.calls.witness import WitnessReader
+from mosaik.protocol.clients.wire import Replies, replies_codec
 from mosaik.services.server.connection import ClientConnection
-from mosaik.services.server.wire import Replies, replies_codec
 from mosaik.transport import tls
 from tests.blocking.support import KEY, direct_of, join, open_direct, until
 from tests.support.probes import replica_of

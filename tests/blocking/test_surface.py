@@ -12,7 +12,8 @@ import pytest
 import mosaik
 from mosaik import blocking, collections, coordination, streams
 from mosaik.blocking.handle import Attribute, Handle
-from mosaik.groups import builder, manager, tasks, timers, when
+from mosaik.groups import builder, manager, when
+from mosaik.protocol.operators import tasks, timers
 
 ASYNC_MODULES: Final = (
     coordination,

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from unittest.mock import patch
 
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.owner import Requests
 
 ON_LEADER: Final = "leased reads, leader"

@@ -24,9 +24,9 @@ from mosaik.cli.node.run import _watch, configure_logging, run_async
 from mosaik.cli.node.stdio import _MAX_LINE, EventWriter, ReportEvent, StdioRequest, _respond
 from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.machines import StateMachine
-from mosaik.replica.identity.config import ConsensusConfig
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
+from mosaik.protocol.identity.config import ConsensusConfig
 from mosaik.replica.snapshots.policy import SnapshotPolicy
-from mosaik.services.server.outcome_codec import OutcomeCodec
 from mosaik.state_machine.protocol.factory import call_named
 
 #: The suffix of the file beside a node's configuration that has each group's settings and setup, by name.

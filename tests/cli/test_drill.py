@@ -22,9 +22,9 @@ from mosaik import EncryptionKey, GroupKey, Machine, Network, TaskRun, command, 
 from mosaik.cli import drill, main
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId
-from mosaik.services.backup.bucket.end_marker import END_MARKER
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
 from tests.planting import Bug, bug, edits, replaces
-from tests.services.backup.bucket.short import end_listings_early
+from tests.storage.backup.bucket.short import end_listings_early
 
 pytestmark = pytest.mark.real_time
 

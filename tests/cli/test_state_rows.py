@@ -20,7 +20,7 @@ from pydantic import SecretStr
 from mosaik import EncryptionKey, IndexOf, Machine, Operator, Table, command
 from mosaik.cli import main
 from mosaik.client.operator import fetch_rows
-from mosaik.services.server.operations import ReadRow
+from mosaik.protocol.operators.operations import ReadRow
 from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import Members

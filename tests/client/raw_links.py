@@ -9,9 +9,9 @@ from mosaik.client.connection import connect
 from mosaik.config import ClientsSection
 from mosaik.errors import LinkClosed
 from mosaik.machines import Counter, StateMachine
-from mosaik.services.server import lanes
-from mosaik.services.server.outcome_codec import OutcomeCodec
-from mosaik.services.server.wire import (
+from mosaik.protocol.clients import lanes
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
+from mosaik.protocol.clients.wire import (
     Kind,
     Outcome,
     Reply,

@@ -19,7 +19,7 @@ from mosaik.errors import (
     WrongKey,
 )
 from mosaik.primitives.position import Applied
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from tests.support.members import SERVING, Members
 
 

@@ -23,8 +23,8 @@ from mosaik.errors import (
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Put
 from mosaik.primitives.session_header import unwrap
-from mosaik.replica.calls.results import Pending
-from mosaik.services.server.wire import Kind
+from mosaik.protocol.calls.results import Pending
+from mosaik.protocol.clients.wire import Kind
 from tests.client.settings import serving_with
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members

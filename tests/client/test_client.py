@@ -32,8 +32,8 @@ from mosaik.errors import (
 from mosaik.machines import Counter, Map
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.protocol.clients.wire import Refusal, RefusalCause, answer_codec, hello_codec
 from mosaik.services.server import acceptor
-from mosaik.services.server.wire import Refusal, RefusalCause, answer_codec, hello_codec
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import Link
 from mosaik.transport.identity import write_key_file

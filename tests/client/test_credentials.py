@@ -42,10 +42,12 @@ from mosaik.primitives import access
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
-from mosaik.replica.identity.credential import claims_codec
+from mosaik.protocol.clients import wire
+from mosaik.protocol.clients.wire import Kind, Outcome, Reply, Request
+from mosaik.protocol.identity.credential import claims_codec
+from mosaik.protocol.operators import operator_protocol
 from mosaik.replica.sessions.session_table import CachedResult, Skipped
-from mosaik.services.server import admission, operator_protocol, wire
-from mosaik.services.server.wire import Kind, Outcome, Reply, Request
+from mosaik.services.server import admission
 from mosaik.storage.backup.checked import check_backup
 from mosaik.transport import CloseReason, Link
 from tests.client.credentials import OPS, OTHER, READER, WEB, revoke, settled

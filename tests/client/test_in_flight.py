@@ -13,7 +13,7 @@ import pytest
 
 from mosaik._util.pace import Pace
 from mosaik.machines import Counter
-from mosaik.services.server import lanes
+from mosaik.protocol.clients import lanes
 from tests.client.processes import AnyClient, ClientProcess, with_clients
 from tests.coordination.cluster import Cluster
 from tests.planting import edits

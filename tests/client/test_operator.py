@@ -31,10 +31,11 @@ from mosaik.errors import (
 from mosaik.machines import Counter, KeyValue, Map, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.protocol.operators import operations
+from mosaik.protocol.operators import operator_protocol as wire
 from mosaik.replica.bonds import statuses
 from mosaik.services.backup.online import stream_group
-from mosaik.services.server import acceptor, handlers, operations, operator_service
-from mosaik.services.server import operator_protocol as wire
+from mosaik.services.server import acceptor, handlers, operator_service
 from mosaik.storage.backup.checked import check_backup
 from mosaik.transport.contract import CloseReason, Link
 from tests.client.settings import serving_with

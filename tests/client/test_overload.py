@@ -18,7 +18,7 @@ from mosaik.client.in_flight import CommandsInFlight
 from mosaik.config import ClientsSection
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.machines import ApplyContext, StateMachine
-from mosaik.replica.calls.trust import TrustedCalls
+from mosaik.protocol.calls.trust import TrustedCalls
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.requests.request import Request
 from tests.client.processes import AnyClient

@@ -18,8 +18,8 @@ from mosaik.client.search import MemberSearch
 from mosaik.errors import DialError, WrongKey
 from mosaik.machines import Counter, NoOp
 from mosaik.primitives.ids import PeerId
+from mosaik.protocol.clients.wire import Member
 from mosaik.services.server import acceptor
-from mosaik.services.server.wire import Member
 from tests.client.processes import AnyClient, ClientProcess, Clients, with_clients
 from tests.coordination.cluster import Cluster
 from tests.simulation.world.network import BALANCERS, address_of

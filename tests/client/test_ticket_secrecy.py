@@ -16,10 +16,10 @@ from mosaik.client.settings import _TicketReader
 from mosaik.errors import DialError, InvalidTicket, WrongKey
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
+from mosaik.protocol.clients.wire import Hello
 from mosaik.services.server import acceptor
 from mosaik.services.server.acceptor import ClientAcceptor
 from mosaik.services.server.admission import Pass
-from mosaik.services.server.wire import Hello
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from mosaik.transport.contract import Link
 from mosaik.transport.memory import MemoryHub, MemoryTransport

@@ -13,7 +13,7 @@ import pytest
 from mosaik import Machine, Since, command, query
 from mosaik.errors import GroupMismatch, VersionNotInForce
 from mosaik.machines import Counter
-from mosaik.services.server.outcome_codec import OutcomeCodec, results_codec
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec, results_codec
 from tests.client.processes import with_clients
 
 

@@ -16,10 +16,10 @@ from mosaik.consensus.raft import read_index
 from mosaik.consensus.raft.leader import has_quorum
 from mosaik.errors import QueryOffline
 from mosaik.machines import Counter
+from mosaik.protocol.calls.witness import WitnessPublisher, WitnessReader, decode_testimony
 from mosaik.replica.driver import Driver
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.requests.owner import Requests
-from mosaik.replica.witness import WitnessPublisher, WitnessReader, decode_testimony
 from mosaik.storage.framework.store import EngineStore
 from tests.planting import Bug, Patches, bug, edits, returns, wraps
 from tests.platforms import needs_linux

@@ -19,7 +19,7 @@ from mosaik.machines.key_value.leases import grant_key, lock_prefix
 from mosaik.machines.key_value.ranges import Range
 from mosaik.primitives.access import Caller
 from mosaik.primitives.position import Cursor
-from mosaik.services.server.wire import Kind
+from mosaik.protocol.clients.wire import Kind
 from mosaik.state_machine.protocol.events import INTERNAL, EventRequest
 from mosaik.state_machine.protocol.internals import internals_of
 from tests.client.credentials import OPS, OTHER, READER, WEB

@@ -14,8 +14,8 @@ import pytest
 from mosaik.coordination import KV, Put, Watch
 from mosaik.errors import ConfigError, PermissionDenied
 from mosaik.machines import KeyValue
+from mosaik.protocol.clients.wire import Kind, Request, event_request_codec
 from mosaik.services.server.connection import ClientConnection
-from mosaik.services.server.wire import Kind, Request, event_request_codec
 from mosaik.state_machine.protocol.events import MAX_PAGE_BYTES, EventRequest
 from tests.client.credentials import revoke
 from tests.client.processes import with_clients

@@ -12,16 +12,16 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows import store as rows
 from mosaik.primitives import entry, hard_state, membership, peer, run, testimony
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.protocol.clients import wire as clients
+from mosaik.protocol.operators.operator_protocol import OPERATOR_PROTOCOL
+from mosaik.protocol.versions import SUPPORTED
 from mosaik.replica.snapshots import contents, page_files
-from mosaik.services.backup.bucket.names import CONTINUOUS_FORMAT
-from mosaik.services.backup.bucket.run_format import RunHeader
-from mosaik.services.server import wire as clients
-from mosaik.services.server.operator_protocol import OPERATOR_PROTOCOL
 from mosaik.storage.adapter import packing
 from mosaik.storage.backends.sql_tables.schema import REVISIONS
 from mosaik.storage.backends.sqlite.database import REVISION as SQLITE_REVISION
 from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.bucket.names import CONTINUOUS_FORMAT
+from mosaik.storage.backup.bucket.run_format import RunHeader
 from mosaik.storage.data_dir import manifest
 from mosaik.storage.framework.format import metadata, watermark
 from mosaik.storage.snapshots import format as snapshot

@@ -14,7 +14,7 @@ import pytest_asyncio
 from mosaik import ConfigError, Network
 from mosaik.config import Config
 from mosaik.machines.key_value import Get, Put
-from mosaik.replica.calls.results import Watch
+from mosaik.protocol.calls.results import Watch
 from tests.etcd.certificates import Authority
 from tests.etcd.support import (
     DENIED,

@@ -12,8 +12,9 @@ from mosaik.client.connection import connect
 from mosaik.encoding.codec import Codec
 from mosaik.machines import Counter
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
-from mosaik.services.server import lanes, operator_protocol, wire
-from mosaik.services.server.outcome_codec import OutcomeCodec, results_codec
+from mosaik.protocol.clients import lanes, wire
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec, results_codec
+from mosaik.protocol.operators import operator_protocol
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import Link
 from tests.fuzz.examples import encodings
@@ -118,7 +119,7 @@ TARGETS: Final = {
     "client-wire": Target(
         messages,
         (*map(round_trip, CODECS), OUTCOMES.decode_error, decode_result, results_codec.decode),
-        (*CODEC, "mosaik.services.server.outcome_codec"),
+        (*CODEC, "mosaik.protocol.clients.outcome_codec"),
     ),
     "client-requests": Target(
         requests_of_running_member, (served,), ("mosaik.services.server.connection",)

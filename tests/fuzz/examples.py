@@ -10,7 +10,7 @@ from msgspec import inspect
 
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
-from mosaik.services.server.wire import Kind
+from mosaik.protocol.clients.wire import Kind
 
 __all__ = ["encodings"]
 

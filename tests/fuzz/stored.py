@@ -46,11 +46,11 @@ from mosaik.primitives.session_header import (
     with_effects,
     wrap,
 )
-from mosaik.services.backup.bucket.run_format import RunDecoder, RunEncoder, RunHeader
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sqlite import wal as sqlite_wal
 from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.bucket.run_format import RunDecoder, RunEncoder, RunHeader
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.contract import LogIdentity
@@ -489,7 +489,7 @@ TARGETS: Final = {
         ("mosaik.storage.backup.format", "mosaik.primitives.entry"),
     ),
     "shipped-run": Target(
-        shipped_runs, (shipped_run,), ("mosaik.services.backup.bucket.run_format",)
+        shipped_runs, (shipped_run,), ("mosaik.storage.backup.bucket.run_format",)
     ),
     "snapshot": Target(
         snapshot_files,
@@ -499,7 +499,7 @@ TARGETS: Final = {
     "settings": Target(
         lambda: [SETTINGS],
         (settings,),
-        ("mosaik.config", "mosaik.replica.identity.config"),
+        ("mosaik.config", "mosaik.protocol.identity.config"),
     ),
     "url": Target(lambda: URLS, (url,), ("mosaik.storage.url",)),
     "plan": Target(
@@ -509,7 +509,7 @@ TARGETS: Final = {
         written_keys,
         (keys,),
         (
-            "mosaik.replica.identity.key",
+            "mosaik.protocol.identity.key",
             "mosaik.tickets.keys.algorithms",
             "mosaik.tickets.keys.base",
         ),

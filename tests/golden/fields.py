@@ -22,9 +22,9 @@ from mosaik.machines.machine.sweeps.store import Sweep
 from mosaik.machines.schema.contents import SpecContents
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.pack import Pack
-from mosaik.replica.apply.row_messages import Excerpt
-from mosaik.replica.telemetry.resource_reports import ResourceReport
-from mosaik.services.operations.reports import RecordedSchema, TimerReport
+from mosaik.protocol.operators.row_messages import Excerpt
+from mosaik.protocol.reports.operations import RecordedSchema, TimerReport
+from mosaik.protocol.reports.resources import ResourceReport
 from mosaik.storage.data_dir.manifest import ManifestEntry, MoveRecord
 from tests.golden.messages import library_modules, show
 

@@ -22,16 +22,16 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.run import join_runs, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, with_effects, wrap
+from mosaik.protocol.clients import wire as clients
+from mosaik.protocol.clients.lanes import Lanes
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.replica.bonds.handshake import Handshake
-from mosaik.replica.identity.config import GroupConfig
-from mosaik.services.backup.bucket.names import BackupObject, Chain
-from mosaik.services.server import wire as clients
-from mosaik.services.server.lanes import Lanes
-from mosaik.services.server.outcome_codec import OutcomeCodec
 from mosaik.state_machine.protocol.events import Item
 from mosaik.storage import Change
 from mosaik.storage.adapter.packing import PackedLogs
 from mosaik.storage.adapter.state_record import State
+from mosaik.storage.backup.bucket.names import BackupObject, Chain
 from mosaik.storage.framework.format.metadata import STORE_KEY
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Ticket

@@ -26,9 +26,9 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffec
 from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.primitives import pack
 from mosaik.primitives.testimony import Testimony
-from mosaik.replica.apply.task_reports import TaskReport
-from mosaik.services.purge.reports import PurgeReport
-from mosaik.services.status import GroupReport, SnapshotReport
+from mosaik.protocol.reports.group import GroupReport, SnapshotReport
+from mosaik.protocol.reports.purge import PurgeReport
+from mosaik.protocol.reports.tasks import TaskReport
 from mosaik.state_machine.values import classes
 from mosaik.storage.framework.format.metadata import MetadataCodec
 from tests.fuzz.examples import encodings

@@ -36,7 +36,7 @@ from mosaik.coordination import KV, watch
 from mosaik.errors import CommandFailed
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Acquire, GetLock, Put
-from mosaik.replica.identity.credential import Credential
+from mosaik.protocol.identity.credential import Credential
 
 __all__ = [
     "VARIANTS",

@@ -11,8 +11,8 @@ import pytest
 from mosaik import ConsensusConfig, EncryptionKey, GroupKey, Network
 from mosaik.collections import Dict, PriorityQueue, Vec
 from mosaik.machines import Counter, KeyValue, Map
-from mosaik.replica.identity.config import GroupConfig
-from mosaik.replica.identity.credential import Credential
+from mosaik.protocol.identity.config import GroupConfig
+from mosaik.protocol.identity.credential import Credential
 from mosaik.transport.identity import Identity
 from tests.golden.nodes import Shop
 

@@ -20,9 +20,9 @@ import pytest
 from mosaik.discovery import mdns
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
+from mosaik.protocol.clients.lanes import Lanes
 from mosaik.replica.bonds.schemas import SchemaCheck
 from mosaik.replica.sessions.keys.table import KeyRow, KeyTable
-from mosaik.services.server.lanes import Lanes
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
 from mosaik.state_machine.values.shapes import STANDARD

@@ -35,8 +35,6 @@ from mosaik.admin.state import StateReader
 from mosaik.cli.log.dump import decode_payload
 from mosaik.cli.state import history
 from mosaik.errors import PermissionDenied
-from mosaik.groups import importing
-from mosaik.groups.importing import Import
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.context import PackedContext
 from mosaik.machines.machine.declarations.schedule import CancelTimer
@@ -48,7 +46,9 @@ from mosaik.machines.machine.replication.leader import tip
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.primitives.pack import PACK_NAME, Pack, encode_pack
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls import importing
+from mosaik.protocol.calls.command_codec import CommandCodec
+from mosaik.protocol.calls.importing import Import
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.groups.upgrades.rollout import NEW, rollout
 from tests.planting import Change, edits

@@ -21,7 +21,7 @@ from mosaik import (
 )
 from mosaik.errors import ResultUnavailable
 from mosaik.machines import Counter
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.replica.sessions import idempotency, session_table
 from mosaik.replica.sessions.keys import pages, results
 from tests.client.processes import with_clients

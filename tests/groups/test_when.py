@@ -11,7 +11,7 @@ from mosaik.errors import GroupTerminated
 from mosaik.groups.when import When
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.state import GroupState
 
 ME, OTHER = PeerId.from_bytes(b"m" * 32), PeerId.from_bytes(b"o" * 32)

@@ -21,8 +21,8 @@ from mosaik.groups import ResourceReport
 from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.entry import HEADER_SIZE
-from mosaik.replica.telemetry.activity import CommandCounts
-from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
+from mosaik.protocol.reports.activity import CommandCounts
+from mosaik.protocol.reports.background import BACKGROUND_PROBLEMS
 from mosaik.services.status.problems.catalog import CATALOG
 from mosaik.services.status.problems.resources import SHORTAGES
 from mosaik.state_machine.protocol.events import EventRequest

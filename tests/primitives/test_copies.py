@@ -16,7 +16,7 @@ from mosaik.errors import (
     Offline,
 )
 from mosaik.primitives.position import Applied, IndexRange
-from mosaik.replica.calls.results import AppliedRange
+from mosaik.protocol.calls.results import AppliedRange
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from mosaik import Operator
 from mosaik.errors import DialError
 from mosaik.machines import Map
 from mosaik.primitives.peer import SecretKey
-from mosaik.services.status import GroupReport
+from mosaik.protocol.reports.group import GroupReport
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from mosaik.transport import Identity

@@ -13,11 +13,11 @@ from mosaik.machines import Counter
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
+from mosaik.protocol.identity.config import ConsensusConfig, GroupConfig
 from mosaik.replica.apply.applier import AnyMachine
 from mosaik.replica.apply.host import MachineHost
 from mosaik.replica.bonds.peering import Peering
 from mosaik.replica.driver import Driver
-from mosaik.replica.identity.config import ConsensusConfig, GroupConfig
 from mosaik.replica.log.repair_fetch import RepairFetcher
 from mosaik.replica.port import CorePort
 from mosaik.replica.requests.owner import Requests

@@ -21,8 +21,8 @@ from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
-from mosaik.replica.identity.key_uses import KeyUses
-from mosaik.replica.witness import WitnessFiles
+from mosaik.protocol.calls.witness import WitnessFiles
+from mosaik.protocol.identity.key_uses import KeyUses
 from mosaik.storage import GroupLog, Store
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.framework.ownership import claim

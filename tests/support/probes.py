@@ -12,6 +12,7 @@ from mosaik.consensus.effects import View
 from mosaik.discovery.discovery import DiscoveryService
 from mosaik.groups import GroupReport
 from mosaik.primitives.ids import PeerId
+from mosaik.protocol.reports.activity import Counters
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.host import MachineHost
 from mosaik.replica.bonds.bond import Bonds
@@ -21,7 +22,6 @@ from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.port import CorePort
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.snapshots.manager import SnapshotManager
-from mosaik.replica.telemetry.activity import Counters
 from mosaik.services.status.build import build_report
 
 

@@ -16,7 +16,7 @@ from mosaik import GroupKey, Machine, Table, command
 from mosaik.coordination import KV, Watch, watch
 from mosaik.errors import CodecError
 from mosaik.machines import KeyValue
-from mosaik.replica.identity.key import shared_secret
+from mosaik.protocol.identity.key import shared_secret
 from mosaik.web import server_sent_events
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members

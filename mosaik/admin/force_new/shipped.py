@@ -17,9 +17,9 @@ from mosaik.errors import ConfigError, MosaikError, SnapshotUnavailable
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Entries
-from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
-from mosaik.services.backup.bucket.end_marker import ListingEnd, ShortListing, describe_unmarked
-from mosaik.services.backup.bucket.names import BackupObject, Chain
+from mosaik.storage.backup.bucket.bucket import Bucket, open_bucket
+from mosaik.storage.backup.bucket.end_marker import ListingEnd, ShortListing, describe_unmarked
+from mosaik.storage.backup.bucket.names import BackupObject, Chain
 from mosaik.storage.backup.format import LogHeader
 
 #: Seconds for the listing. A share whose server is lost may never answer.

@@ -27,8 +27,8 @@ from mosaik.cli.output import (
 from mosaik.client.operator import Operator
 from mosaik.encoding.digest import describe_group
 from mosaik.errors import GroupTerminated, MosaikError, OutcomeUnknown
-from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
-from mosaik.services.status import GroupReport, SnapshotReport
+from mosaik.protocol.reports.group import GroupReport, SnapshotReport
+from mosaik.protocol.reports.sweeps import SweepReport, describe_sweep
 
 
 @click.group()

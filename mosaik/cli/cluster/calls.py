@@ -27,11 +27,11 @@ from mosaik.encoding.codec import decode_json
 from mosaik.encoding.masking import masked_text
 from mosaik.encoding.records import is_record
 from mosaik.errors import CommandFailed, VersionNotInForce
-from mosaik.groups.importing import ROW_TIMEOUT
 from mosaik.machines import StateMachine
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.pack import Pack
+from mosaik.protocol.calls.importing import ROW_TIMEOUT
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.internals import internals_of
 

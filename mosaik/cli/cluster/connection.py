@@ -33,7 +33,7 @@ from mosaik.errors import (
     UnknownMember,
     WrongKey,
 )
-from mosaik.replica.identity.credential import Credential
+from mosaik.protocol.identity.credential import Credential
 
 #: A command's body. It takes the connection and its own options, and may return an exit status.
 Body = Callable[..., Awaitable[int | None]]

@@ -10,10 +10,10 @@ from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option, yes_option
 from mosaik.cli.output import confirm, format_table, print_result, print_warning, progress_bar
 from mosaik.client.operator import Operator
-from mosaik.replica.apply.sweep_reports import describe_sweep
-from mosaik.services.backup.reports import BackupPurgeReport, format_utc
-from mosaik.services.purge.reports import PurgeReport
-from mosaik.services.purge.waiting import is_awaited
+from mosaik.protocol.operators.purge_waiting import is_awaited
+from mosaik.protocol.reports.backup import BackupPurgeReport, format_utc
+from mosaik.protocol.reports.purge import PurgeReport
+from mosaik.protocol.reports.sweeps import describe_sweep
 
 _CONSEQUENCES: Final = (
     "A purge keeps the current state. On every member, it destroys for good:",

@@ -7,7 +7,7 @@ from mosaik.cli.cluster.connection import with_operator
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_result
 from mosaik.client.operator import Operator
-from mosaik.replica.identity.config import SETTINGS
+from mosaik.protocol.identity.config import SETTINGS
 
 
 def _parse_changes(

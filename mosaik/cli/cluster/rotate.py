@@ -15,7 +15,7 @@ from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_table, print_result
 from mosaik.client.operator import Operator
 from mosaik.errors import ConfigError
-from mosaik.replica.identity.key import GroupKey
+from mosaik.protocol.identity.key import GroupKey
 
 _key_file = click.argument("path", type=click.Path(dir_okay=False, path_type=Path))
 _DISTRIBUTE = "copy it to every member, and run `mosaik reload` on each"

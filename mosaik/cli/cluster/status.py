@@ -22,9 +22,9 @@ from mosaik.cli.output import (
 )
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError
-from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
-from mosaik.services.backup.reports import format_utc
-from mosaik.services.status import GroupReport
+from mosaik.protocol.reports.backup import format_utc
+from mosaik.protocol.reports.group import GroupReport
+from mosaik.protocol.reports.sweeps import SweepReport, describe_sweep
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0

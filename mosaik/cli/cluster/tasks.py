@@ -12,7 +12,7 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import format_remote, format_table, print_result
 from mosaik.client.operator import Operator
 from mosaik.errors import ConfigError, RemoteTraceback
-from mosaik.replica.apply.task_reports import TASK_STATES, TaskReport
+from mosaik.protocol.reports.tasks import TASK_STATES, TaskReport
 
 _HEADER: Final = ("ID", "TASK", "STATE", "DUE", "RUNS", "FAILURES", "LOST", "KEY", "QUEUE")
 _NAME_CHARS: Final = 40

@@ -25,7 +25,7 @@ from mosaik.client.settings import read_settings
 from mosaik.config import Config
 from mosaik.errors import ConfigError, DialError, GroupError
 from mosaik.groups import GroupKey
-from mosaik.services.status import GroupReport
+from mosaik.protocol.reports.group import GroupReport
 
 #: Seconds that the nodes have to form a group, and between two checks of that.
 _START_TIMEOUT: Final = 60.0

@@ -16,7 +16,7 @@ from mosaik.cli.node.reloads import UNCHANGED, Outcome, Reloads, Result
 from mosaik.config import Config
 from mosaik.errors import ConfigError
 from mosaik.groups import Group
-from mosaik.replica.witness import WitnessFiles
+from mosaik.protocol.calls.witness import WitnessFiles
 
 _logger: Final = get_logger("mosaik.node")
 

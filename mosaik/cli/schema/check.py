@@ -18,9 +18,9 @@ from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.machines.schema.calls.retired import recorded_calls
 from mosaik.primitives.call_names import TASK_PREFIX, describe_call
 from mosaik.primitives.machine_spec import MachineSpec, Schema
+from mosaik.protocol.reports.operations import RecordedSchema
 from mosaik.replica.apply.kind import MachineKind
 from mosaik.replica.apply.versions.code import describe_forgotten_version
-from mosaik.services.operations.reports import RecordedSchema
 from mosaik.state_machine.protocol.schema_change import (
     SchemaChange,
     Verdict,

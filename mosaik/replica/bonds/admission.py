@@ -23,7 +23,7 @@ from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik.errors import InvalidTicket
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SignedPeerEntry
-from mosaik.replica.identity.config import GroupConfig
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.tickets.validator import watch_validators
 
 log = get_logger("mosaik.groups")

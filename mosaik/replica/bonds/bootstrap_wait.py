@@ -6,8 +6,8 @@ from typing import NamedTuple
 from mosaik._util.text import format_some
 from mosaik.consensus import BootstrapProgress
 from mosaik.primitives.peer import PeerEntry
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.replica.bonds.bond import BondTable
-from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.node import HostNode
 
 

@@ -27,9 +27,9 @@ from typing import Final
 from mosaik.errors import GroupMismatch, LinkClosed
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.protocol.identity.config import GroupConfig, shown_components
 from mosaik.replica.bonds.handshake import Handshake, HandshakeFailed, receive
 from mosaik.replica.bonds.wire import MAX_HANDSHAKE, Comparison, comparison_codec
-from mosaik.replica.identity.config import GroupConfig, shown_components
 from mosaik.replica.node import HostNode
 from mosaik.transport.contract import CloseReason, Link
 

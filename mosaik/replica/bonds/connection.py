@@ -33,8 +33,8 @@ from mosaik._util.pacing import TurnQueue
 from mosaik.errors import ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerVersion, SignedPeerEntry
+from mosaik.protocol.identity.config import ConsensusConfig
 from mosaik.replica.bonds.wire import BondFormed, EntryUpdate, Ping, Pong, control_codec
-from mosaik.replica.identity.config import ConsensusConfig
 from mosaik.transport.contract import CloseReason, Link
 from mosaik.transport.multiplex import Multiplexer, Substream
 

@@ -38,7 +38,7 @@ from mosaik._util.pacing import Backoff, TurnQueue, jittered, run_scans
 from mosaik.consensus import View
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry, SignedPeerEntry
-from mosaik.replica.identity.config import ConsensusConfig
+from mosaik.protocol.identity.config import ConsensusConfig
 
 #: Seconds for which the failure of a dial also counts for the groups that would repeat it.
 _FAILURE_MEMORY: Final = 0.02

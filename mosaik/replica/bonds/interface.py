@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.bonds.wire import MachineInfo
-from mosaik.replica.calls.results import Pending
 from mosaik.transport.contract import CloseReason
 
 

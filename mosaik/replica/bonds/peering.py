@@ -36,9 +36,9 @@ from mosaik.primitives.peer import (
     PeerEntry,
     SignedPeerEntry,
 )
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.replica.bonds.connection import ConnectionHost, SharedConnection
 from mosaik.replica.bonds.dialer import DialLimit
-from mosaik.replica.identity.config import GroupConfig
 from mosaik.replica.node import HostNode
 from mosaik.transport.contract import Link
 from mosaik.transport.multiplex import Multiplexer, Substream

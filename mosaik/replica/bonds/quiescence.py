@@ -46,10 +46,10 @@ from typing import Final
 from mosaik.consensus import Consensus, Envelope, Resumed, View
 from mosaik.consensus.messages import AppendEntriesReply
 from mosaik.primitives.ids import PeerId
+from mosaik.protocol.identity.config import ConsensusConfig
 from mosaik.replica.bonds.bond import Bond, Bonds
 from mosaik.replica.bonds.peering import Peering
 from mosaik.replica.bonds.wire import Quiesce, Wake
-from mosaik.replica.identity.config import ConsensusConfig
 
 #: The heartbeat intervals for which a leader stays awake after it has woken or appended.
 _IDLE_HEARTBEATS: Final = 2.0

@@ -17,7 +17,7 @@ from mosaik._util.pacing import Backoff
 from mosaik._util.text import format_some
 from mosaik.encoding.digest import short
 from mosaik.errors import MosaikError, UnexpectedStore
-from mosaik.replica.identity.config import GroupConfig
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.replica.log.open import OpenedLog
 from mosaik.storage.location import shown_location
 from mosaik.storage.snapshots.archive import SnapshotArchive

@@ -25,7 +25,7 @@ from mosaik.consensus import Consensus, Persist
 from mosaik.errors import CorruptEntry, StorageError, StorageFull
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.replica.telemetry.activity import Activity
+from mosaik.protocol.reports.activity import Activity
 from mosaik.storage.stacks import running_calls
 
 WriteOutcome = StorageError | None

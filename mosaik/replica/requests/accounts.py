@@ -8,7 +8,7 @@ them can use up the room of the others. The library's own commands limit themsel
 **Remote callers** are refused with `Offline` while their account is full, and retry. A small call of one that
 has no command waiting may fill it twice, so that the floods of other clients do not shut it out.
 
-**The application is refused only what it does not await**; see `mosaik.replica.calls.trust`. That is tracked
+**The application is refused only what it does not await**; see `mosaik.protocol.calls.trust`. That is tracked
 from half the limit on, so that callers who await do not leave the others without room.
 """
 
@@ -16,7 +16,7 @@ from typing import Final
 from weakref import ref
 
 from mosaik.errors import Offline
-from mosaik.replica.calls.trust import OVERDRAFT, SMALL_CALL, Account, TrustedCalls
+from mosaik.protocol.calls.trust import OVERDRAFT, SMALL_CALL, Account, TrustedCalls
 from mosaik.replica.requests.footprint import Footprint
 from mosaik.replica.requests.request import Request
 

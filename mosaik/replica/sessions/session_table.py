@@ -58,8 +58,8 @@ from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp, SessionRun
-from mosaik.replica.calls.encoded_result import EncodedResult
-from mosaik.replica.calls.key_conflict import key_conflict
+from mosaik.protocol.calls.encoded_result import EncodedResult
+from mosaik.protocol.calls.key_conflict import key_conflict
 from mosaik.replica.sessions.idempotency import (
     MAX_RESULT_BYTES,
     SESSION_MS,

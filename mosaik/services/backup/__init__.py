@@ -1,9 +1,10 @@
 """Backups of a running group: one file on request, or a continuous upload (*shipping*) of its log.
 
 * `online` streams a backup file, in the format of `mosaik.storage.backup`.
-* `shipping/` runs the continuous backup, and `bucket/` is what it stores. `service` attaches it.
+* `shipping/` runs the continuous backup, in the format of `mosaik.storage.backup.bucket`. `service`
+  attaches it.
 * `header` describes the log for both.
-* `reports` and `problems` are the backup's part of the status.
+* `problems` is the backup's part of the status.
 
 A restore needs a stopped node, so it is in `mosaik.admin`.
 """

@@ -14,8 +14,8 @@ from mosaik.replica.bonds.wire import BackupStatus
 from mosaik.replica.lifecycle import RunningGroup
 
 if TYPE_CHECKING:
-    from mosaik.services.backup.bucket.lister import Lister
     from mosaik.services.backup.shipping.shipper import Shipper
+    from mosaik.storage.backup.bucket.lister import Lister
 
 #: The name of the backup's `Shipper` in `RunningGroup.services`.
 SHIPPER: Final = "shipper"
@@ -30,8 +30,8 @@ def prepare_shipper(
     """
     if settings.url is None:
         return None
-    from mosaik.services.backup.bucket.bucket import Bucket, open_bucket
     from mosaik.services.backup.shipping.shipper import Shipper
+    from mosaik.storage.backup.bucket.bucket import Bucket, open_bucket
 
     own = open_bucket(settings.url)
     bucket = Bucket(own.store, lister=listers.setdefault(settings.url, own.lister))

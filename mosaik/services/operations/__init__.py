@@ -1,6 +1,5 @@
 """What an application or an operator asks of a running group, other than commands and queries.
 
 `changes` changes the members, settings and versions. `tasks` and `timers` administer a `Machine`'s tasks and
-timers, and `recorded_schema` reads the schema in force. `arguments` and `reports` need no replica, so an
-`Operator` uses them too.
+timers, and `recorded_schema` reads the schema in force.
 """

@@ -19,9 +19,9 @@ from mosaik.errors import (
     VersionNotInForce,
 )
 from mosaik.primitives.membership import Configuration
-from mosaik.replica.apply.sweep_reports import SweepReport, describe_stop
+from mosaik.protocol.identity.config import SETTINGS, ConsensusConfig
+from mosaik.protocol.reports.sweeps import SweepReport, describe_stop
 from mosaik.replica.closing import drain_requests
-from mosaik.replica.identity.config import SETTINGS, ConsensusConfig
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.operations.timers import list_sweeps, retry_timer
 

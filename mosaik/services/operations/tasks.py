@@ -1,17 +1,17 @@
 """An operator's access to the tasks of a `Machine`. It runs no code of the application."""
 
 from mosaik.errors import ConfigError
-from mosaik.replica.apply.kind import TaskAccess
-from mosaik.replica.apply.task_reports import TaskFilter, TaskHealth, TaskReport
-from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.requests.request import OPERATORS
-from mosaik.services.operations.arguments import (
+from mosaik.protocol.operators.arguments import (
     check_cancel,
     check_filter,
     check_function,
     check_limit,
     check_retry,
 )
+from mosaik.protocol.reports.tasks import TaskFilter, TaskHealth, TaskReport
+from mosaik.replica.apply.kind import TaskAccess
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.replica.requests.request import OPERATORS
 from mosaik.services.operations.timers import catch_up
 
 

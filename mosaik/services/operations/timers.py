@@ -3,11 +3,11 @@
 from collections.abc import Hashable
 from itertools import islice
 
-from mosaik.replica.apply.sweep_reports import SweepReport
+from mosaik.protocol.operators.arguments import check_limit
+from mosaik.protocol.reports.operations import TimerReport
+from mosaik.protocol.reports.sweeps import SweepReport
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.requests.request import OPERATORS
-from mosaik.services.operations.arguments import check_limit
-from mosaik.services.operations.reports import TimerReport
 
 
 async def catch_up(running: RunningGroup) -> None:

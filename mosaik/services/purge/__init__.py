@@ -26,6 +26,6 @@ nothing delays a removal. The entry of a forced cluster lists the old members in
 off the list when it joins again, or by a `Forget` step. An operator logs that, and so does the leader for a
 member that has left and says in its shutdown notice that it has erased its files.
 
-`member` does that work, and `progress` begins a purge and fills in its `reports`.
-`waiting` is the caller's part, and `backups` adds the continuous backup.
+`member` does that work, and `progress` begins a purge and fills in its reports. `backups` adds the
+continuous backup, and `mosaik.protocol.operators.purge_waiting` is the caller's part.
 """

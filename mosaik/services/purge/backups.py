@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from mosaik.consensus import View
 from mosaik.encoding.digest import short
+from mosaik.protocol.reports.backup import BLOCKING_PURGE, BackupPurgeReport
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.backup.problems import backup_problems
-from mosaik.services.backup.reports import BLOCKING_PURGE, BackupPurgeReport
 from mosaik.services.backup.service import shipper_of
 from mosaik.services.purge.member import purger_of
 

@@ -5,7 +5,7 @@ Unfinished work may still refer to deleted data. What it no longer needs is eras
 
 from typing import Final
 
-from mosaik.replica.apply.sweep_reports import SweepReport, describe_sweep
+from mosaik.protocol.reports.sweeps import SweepReport, describe_sweep
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.requests.request import OPERATORS
 from mosaik.services.operations.timers import list_sweeps

@@ -1,10 +1,6 @@
-"""The members' side of `mosaik.Client` and `mosaik.Operator`.
+"""The members' side of `mosaik.Client` and `mosaik.Operator`. Their messages are in `mosaik.protocol`.
 
 `acceptor` authenticates each new connection (a *link*). It passes a client to the `service` of its group,
-which keeps one `connection` per client. `wire` defines that protocol, and `outcome_codec` the encoding of
-results and errors.
-
-An *operator* is a client for administration, such as the command line. An operator's link carries one of the
-`operations`, as `operator_protocol` describes. Both ends import those two. `operator_service` answers the
-request, and `handlers` carries it out.
+which keeps one `connection` per client. `operator_service` answers an operator's request, and `handlers`
+carries it out.
 """

@@ -27,12 +27,12 @@ from mosaik.primitives.access import Caller, OperatorCommand
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry
+from mosaik.protocol.clients.wire import Hello, prove, transcript
+from mosaik.protocol.identity.credential import claims_codec
+from mosaik.protocol.identity.key import GroupKey
 from mosaik.replica.bonds.admission import NO_TICKET
-from mosaik.replica.identity.credential import claims_codec
-from mosaik.replica.identity.key import GroupKey
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.server.operator_log import log_request
-from mosaik.services.server.wire import Hello, prove, transcript
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport.contract import CloseReason, Link

@@ -3,8 +3,8 @@
 from typing import NamedTuple
 
 from mosaik.primitives.ids import PeerId
+from mosaik.protocol.clients.wire import Member
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.services.server.wire import Member
 
 
 class OwnAffiliation(NamedTuple):

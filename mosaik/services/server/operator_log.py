@@ -15,8 +15,8 @@ from mosaik._util.logging import RecentFailures, get_logger
 from mosaik.errors import MosaikError, Offline
 from mosaik.primitives.access import Caller
 from mosaik.primitives.ids import PeerId
+from mosaik.protocol.operators.operations import Operation
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.services.server.operations import Operation
 
 #: Seconds in which a repeated read or refusal is logged once.
 REPEAT_INTERVAL: Final = 60.0

@@ -23,13 +23,8 @@ from mosaik.errors import (
 )
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
-from mosaik.replica.apply.task_reports import TaskReport
-from mosaik.replica.bonds.versions import BACKGROUND_IN_8, STATES_HEALTH
-from mosaik.replica.lifecycle import RunningGroup
-from mosaik.services.server.admission import Pass, report_denial
-from mosaik.services.server.affiliation import read_affiliation
-from mosaik.services.server.handlers import perform
-from mosaik.services.server.operations import (
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
+from mosaik.protocol.operators.operations import (
     Correction,
     ForCredentials,
     GetStatus,
@@ -37,8 +32,7 @@ from mosaik.services.server.operations import (
     Operation,
     Revoke,
 )
-from mosaik.services.server.operator_log import LoggedRequest, OperatorLog
-from mosaik.services.server.operator_protocol import (
+from mosaik.protocol.operators.operator_protocol import (
     KEEP_ALIVE_INTERVAL,
     HostedGroup,
     OperatorReply,
@@ -47,8 +41,14 @@ from mosaik.services.server.operator_protocol import (
     reply_codec,
     request_codec,
 )
-from mosaik.services.server.outcome_codec import OutcomeCodec
-from mosaik.services.status.reports import GroupReport
+from mosaik.protocol.reports.group import GroupReport
+from mosaik.protocol.reports.tasks import TaskReport
+from mosaik.protocol.versions import BACKGROUND_IN_8, STATES_HEALTH
+from mosaik.replica.lifecycle import RunningGroup
+from mosaik.services.server.admission import Pass, report_denial
+from mosaik.services.server.affiliation import read_affiliation
+from mosaik.services.server.handlers import perform
+from mosaik.services.server.operator_log import LoggedRequest, OperatorLog
 from mosaik.transport.contract import CloseReason, Link
 
 #: Seconds that an operator has to send its request, and to acknowledge a block.

@@ -14,9 +14,9 @@ from msgspec.msgpack import encode
 
 from mosaik.primitives.access import MAX_REVOKED
 from mosaik.primitives.machine_spec import MAX_MACHINE_VERSION, MAX_SPEC_BYTES, MachineSpec
-from mosaik.replica.apply.task_reports import TaskHealth
+from mosaik.protocol.reports.limits import LimitReport
+from mosaik.protocol.reports.tasks import TaskHealth
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.telemetry.limits import LimitReport
 from mosaik.state_machine.protocol.internals import StateSize
 
 #: The part of a limit from which the status warns.

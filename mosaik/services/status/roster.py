@@ -7,8 +7,8 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from mosaik.primitives.ids import Digest
+from mosaik.protocol.reports.activity import ActivityReport, total_activity
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.telemetry.activity import ActivityReport, total_activity
 from mosaik.services.status.build import describe_to_peer
 from mosaik.services.status.resources import ResourceWatch
 

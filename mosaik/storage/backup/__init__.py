@@ -1,1 +1,1 @@
-"""Backups of a log: their format, and how a backup file is written."""
+"""Backups of a log: a backup file's format and writer, and the continuous backup in `bucket/`."""

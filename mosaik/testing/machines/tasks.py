@@ -12,14 +12,14 @@ from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.tasks.commands import CancelTasks, RetryTasks
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
-from mosaik.replica.apply.task_reports import TaskFilter
-from mosaik.services.operations.arguments import (
+from mosaik.protocol.operators.arguments import (
     check_cancel,
     check_filter,
     check_function,
     check_retry,
 )
-from mosaik.services.purge.reports import PurgeReport
+from mosaik.protocol.reports.purge import PurgeReport
+from mosaik.protocol.reports.tasks import TaskFilter
 
 
 class HarnessTask(NamedTuple):

@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol
 
 from mosaik._system.processes import Signals
 from mosaik.errors import ConfigError
-from mosaik.replica.identity.config import ConsensusConfig
+from mosaik.protocol.identity.config import ConsensusConfig
 from mosaik.storage import Capability
 from mosaik.testing.offline import StoredLog
 from mosaik.testing.processes.node import ClusterNode, NodeDisk

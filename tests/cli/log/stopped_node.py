@@ -8,7 +8,7 @@ from mosaik.cli import main
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
 from mosaik.primitives.entry import EntryKind, seal
-from mosaik.replica.identity.config import GroupConfig
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.storage import LogIdentity, open_storage
 from mosaik.transport.identity import Identity
 

@@ -16,7 +16,7 @@ from mosaik.errors import StorageMismatch
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter, NoOp
 from mosaik.primitives.entry import EntryKind, seal
-from mosaik.replica.identity.config import GroupConfig
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.retired_keys import KeyFloor

@@ -8,11 +8,11 @@ import pytest
 
 from mosaik.admin.force_new.plan import RecoveryPlan, plan_from_bytes
 from mosaik.cli import main
-from mosaik.services.backup.bucket.bucket import open_bucket
-from mosaik.services.backup.bucket.end_marker import END_MARKER
-from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.storage.backup.bucket.bucket import open_bucket
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
+from mosaik.storage.backup.bucket.run_format import RunHeader
 from tests.cli.recover.survivors import CLUSTER_ID, contents, survivor
-from tests.services.backup.bucket.short import end_listings_early
+from tests.storage.backup.bucket.short import end_listings_early
 from tests.storage.support import identity
 
 Capsys = pytest.CaptureFixture[str]

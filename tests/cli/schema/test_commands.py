@@ -19,8 +19,9 @@ from mosaik import Digest, Machine
 from mosaik.cli.schema.check import compare_with_file
 from mosaik.cli.schema.file import MAX_FILE_BYTES, describe_machine
 from mosaik.encoding.codec import PlainCodec
+from mosaik.protocol.operators import operations
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.services.server import operations, operator_service
+from mosaik.services.server import operator_service
 from tests.cli.project import FIRST, Project, project
 from tests.groups.upgrades.support import V1
 

@@ -15,7 +15,7 @@ import pytest
 
 from bench.commits import install
 from bench.report import ROOT
-from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
+from mosaik.protocol.versions import SUPPORTED, VersionRange
 
 #: The commit of the previous release, 0.16.0, which the clone must have.
 PREVIOUS: Final = "d97b9514d223aae97d0c677649beaea8c5234595"

@@ -8,7 +8,7 @@ import pytest
 
 from bench.commits import wrapper_of
 from bench.report import ROOT
-from mosaik.services.backup.bucket.end_marker import END_MARKER
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
 from tests.platforms import needs_posix
 
 _APPLICATION = """

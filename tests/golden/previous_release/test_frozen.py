@@ -7,9 +7,9 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
-from mosaik.services.server.operator_protocol import Greeting
-from mosaik.services.server.wire import Hello
-from mosaik.services.status import GroupReport
+from mosaik.protocol.clients.wire import Hello
+from mosaik.protocol.operators.operator_protocol import Greeting
+from mosaik.protocol.reports.group import GroupReport
 from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import COMMITS, PREVIOUS, git, require_previous

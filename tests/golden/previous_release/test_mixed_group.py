@@ -16,7 +16,7 @@ from bench.commits import wrapper_of
 from bench.report import ROOT
 from mosaik import Client, Offline, OutcomeUnknown
 from mosaik.machines import Map
-from mosaik.replica.bonds.versions import SUPPORTED
+from mosaik.protocol.versions import SUPPORTED
 from mosaik.testing import Cluster, ClusterNode
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import log_of

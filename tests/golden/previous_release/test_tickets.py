@@ -15,7 +15,7 @@ from mosaik.client import handshake
 from mosaik.errors import WrongKey
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
-from mosaik.services.server.wire import Hello
+from mosaik.protocol.clients.wire import Hello
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from tests.golden.previous_release.client import TIMEOUT

@@ -20,8 +20,8 @@ from mosaik.consensus.raft import lease
 from mosaik.errors import ConfigError, QueryOffline
 from mosaik.machines import Counter
 from mosaik.primitives.membership import Configuration, GroupSettings
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.bonds.quiescence import Quiescence
-from mosaik.replica.calls.results import Pending
 from mosaik.replica.requests.reads import ReadQueue
 from tests.client.processes import Clients, with_clients
 from tests.coordination.cluster import Cluster

@@ -14,9 +14,9 @@ import pytest
 from mosaik import Digest, Since
 from mosaik.errors import GroupTerminated
 from mosaik.machines import ApplyContext, StateMachine
+from mosaik.protocol.versions import VersionRange
 from mosaik.replica.apply.versions import protocol
 from mosaik.replica.bonds import handshake
-from mosaik.replica.bonds.versions import VersionRange
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.support.members import Member, Settings
 

@@ -16,7 +16,7 @@ from mosaik.errors import (
     GroupMismatch,
     VersionNotInForce,
 )
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess
 from tests.groups.upgrades.rollout import NEW, OLD, UNTIL_TIMER, assert_refused, rollout

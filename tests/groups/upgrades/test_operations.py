@@ -12,8 +12,8 @@ from mosaik import Digest, Operator
 from mosaik.admin.rebind import rebind_store
 from mosaik.errors import ConfigError, GroupMismatch, GroupTerminated, VersionNotInForce
 from mosaik.machines.schema.spec import call_defaults_of
+from mosaik.protocol.identity.config import Observer
 from mosaik.replica.bonds.quiescence import Quiescence
-from mosaik.replica.identity.config import Observer
 from tests.groups.upgrades.additions import NOTED, OLD, STORE_NOTE
 from tests.groups.upgrades.member_calls import lead, read, revision, run
 from tests.groups.upgrades.releases import attribute, field, method, release

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mosaik.errors import VersionNotInForce
-from mosaik.services.status import GroupReport
+from mosaik.protocol.reports.group import GroupReport
 from tests.groups.upgrades.releases import Edit, attribute, field, release
 from tests.support.members import Member, Members
 from tests.support.probes import replica_of

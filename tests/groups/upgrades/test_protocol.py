@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from mosaik.groups import Observer
+from mosaik.protocol.versions import SUPPORTED, VersionRange
 from mosaik.replica.apply.versions.activation import Activation
 from mosaik.replica.apply.versions.protocol import GroupProtocol
-from mosaik.replica.bonds.versions import SUPPORTED, VersionRange
 from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE, V1, V2, Add, speaking
 from tests.planting import Change, edits, returns
 from tests.support.members import Member, Members

@@ -27,7 +27,7 @@ from mosaik.collections.replica.table import Table
 from mosaik.collections.replica.vector import Vector
 from mosaik.errors import CodecError
 from mosaik.machines import ApplyContext, Counter, KeyValue, Map, StateMachine
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
 
 INTEGERS = [-(2**63), -2, -1, 2**31, 2**63 - 1, 2**63, 2**64 - 1, *[0, 0, 0, 1, 1, 2, 3] * 3]
 FLOATS = [nan, inf, -inf, -0.0, 0.1, 1.0, 5, 9e9, 1e308]

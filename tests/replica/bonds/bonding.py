@@ -7,8 +7,8 @@ from typing import Any
 from mosaik.errors import LinkClosed
 from mosaik.groups import GroupConfig, GroupKey
 from mosaik.machines import NoOp
+from mosaik.protocol.versions import SUPPORTED
 from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
-from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import (
     HandshakeEnd,
     HandshakeStart,

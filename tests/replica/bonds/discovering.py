@@ -7,7 +7,7 @@ from typing import Any, Unpack
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
 from mosaik.tickets import Ticket
-from tests.replica.identity.validator import KIND
+from tests.protocol.identity.validator import KIND
 from tests.support.fakes import FAST
 from tests.support.members import AnyGroup, Member, Members, Settings
 from tests.support.probes import view_of

@@ -17,10 +17,10 @@ from mosaik.machines import NoOp
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
+from mosaik.protocol.identity.config import GroupConfig
 from mosaik.replica.bonds import admission
 from mosaik.replica.bonds.admission import NO_TICKET, Admission
 from mosaik.replica.bonds.mesh import Mesh
-from mosaik.replica.identity.config import GroupConfig
 from mosaik.tickets import Es256SigningKey, Expiration, Jwt, VerifyingKey
 from mosaik.transport import CloseReason
 from tests.replica.bonds.bonding import bonded, closed, start

@@ -16,15 +16,15 @@ from mosaik.errors import DialCause, DialError, LinkClosed
 from mosaik.groups import GroupConfig, GroupKey, Observer
 from mosaik.machines import Counter, NoOp
 from mosaik.primitives.peer import SecretKey
+from mosaik.protocol.identity.key import KeyRing
 from mosaik.replica.bonds.comparison import Comparisons
 from mosaik.replica.bonds.handshake import Handshake
 from mosaik.replica.bonds.wire import PROTOCOL, Comparison, comparison_codec
-from mosaik.replica.identity.key import KeyRing
 from mosaik.tickets import Ticket
 from mosaik.transport import CloseReason, Link
 from mosaik.transport.dial_errors import combine_errors
+from tests.protocol.identity.validator import KIND, Validator
 from tests.replica.bonds.discovering import add_node, count_to_seven, has_log
-from tests.replica.identity.validator import KIND, Validator
 from tests.support.fakes import KEY, FakeStore, fast
 from tests.support.members import AnyGroup, Members
 from tests.support.probes import discovery_of, view_of

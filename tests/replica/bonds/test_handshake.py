@@ -10,8 +10,8 @@ import pytest
 
 from mosaik.groups import GroupKey
 from mosaik.primitives.peer import SignedPeerEntry
+from mosaik.protocol.versions import SUPPORTED
 from mosaik.replica.bonds.handshake import Handshake
-from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.transport.contract import CloseReason, Link
 from tests.replica.bonds.bonding import BONDING, GROUP, closed, dial, handshake_reply

@@ -10,10 +10,10 @@ import pytest
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
 from mosaik.network import Network
+from mosaik.protocol.identity.config import GroupConfig
+from mosaik.protocol.versions import SUPPORTED
 from mosaik.replica.bonds import mesh
-from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
-from mosaik.replica.identity.config import GroupConfig
 from mosaik.transport import Link
 from tests.replica.bonds.bonding import MACHINE
 from tests.support.fakes import KEY

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
+from mosaik.protocol.versions import SUPPORTED
 from mosaik.replica.bonds.bond import Bond, BondEvent
 from mosaik.replica.bonds.mesh import HANDSHAKE_TIMEOUT
-from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, RepairRequest, bond_codec
 from mosaik.replica.driver import Driver
 from mosaik.transport import CloseReason, Link

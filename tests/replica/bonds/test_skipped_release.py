@@ -12,13 +12,13 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import LinkClosed
 from mosaik.machines import Counter
 from mosaik.primitives.old_release import SKIPPED_CLIENT, SKIPPED_PEER
+from mosaik.protocol.operators.operations import GetStatus
 from mosaik.replica.bonds import mesh
 from mosaik.replica.bonds.bootstrap_guard import CLAIM_TIMEOUT
 from mosaik.services.server.handlers import report_status
-from mosaik.services.server.operations import GetStatus
 from tests.client.raw_links import HEADER, raw_link
+from tests.protocol.identity.validator import Validator
 from tests.replica.bonds.discovering import add_node, count_to_seven, has_log
-from tests.replica.identity.validator import Validator
 from tests.support.fakes import FakeStore, fast
 from tests.support.members import SERVING, STABLE, AnyGroup, Member, Members
 from tests.support.probes import mesh_of, replica_of

@@ -9,9 +9,9 @@ import pytest
 from mosaik.coordination import KV
 from mosaik.groups import ConsensusConfig
 from mosaik.machines.key_value import Put
+from mosaik.protocol.reports.activity import IndexTimer
 from mosaik.replica.apply import applier
 from mosaik.replica.log import io
-from mosaik.replica.telemetry.activity import IndexTimer
 from tests.coordination.cluster import simulated
 from tests.planting import skips
 from tests.simulation.world.node import SimNode

@@ -11,8 +11,8 @@ import pytest
 from mosaik.consensus import Persist
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest
+from mosaik.protocol.reports.activity import Activity
 from mosaik.replica.log.io import WRITE_STALL_TIMEOUT, LogIO, WriteOutcome
-from mosaik.replica.telemetry.activity import Activity
 
 
 class ManualDisk:

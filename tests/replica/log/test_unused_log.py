@@ -20,8 +20,8 @@ from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.framework.maintenance import reset_log
 from mosaik.storage.offline import open_offline
 from mosaik.tickets import Ticket
+from tests.protocol.identity.validator import KIND, Validator
 from tests.replica.bonds.discovering import add_node, count_to_seven
-from tests.replica.identity.validator import KIND, Validator
 from tests.storage.adapter.stores import DictStore
 from tests.storage.stores import require
 from tests.support.fakes import FAST, fast

@@ -9,9 +9,9 @@ import pytest
 
 from mosaik.consensus import Accepted
 from mosaik.errors import CodecError, Offline
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import Forward, ForwardAccepted, ForwardRefused
-from mosaik.replica.calls.results import Pending
 from mosaik.replica.port import LeaderTerm
 from mosaik.replica.requests import forwarding
 from mosaik.replica.requests.forwarding import ForwardQueue

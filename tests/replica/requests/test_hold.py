@@ -8,7 +8,7 @@ import pytest
 
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown
 from mosaik.primitives.position import Index, IndexRange
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.request import MAX_BATCH_COMMANDS
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 

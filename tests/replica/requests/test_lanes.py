@@ -9,7 +9,7 @@ import pytest
 
 from mosaik._util.pace import Pace
 from mosaik.errors import Offline
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.batching import Batcher
 from mosaik.replica.requests.lanes import Lanes
 from mosaik.replica.requests.queue import CommandQueue

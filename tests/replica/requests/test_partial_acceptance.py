@@ -3,7 +3,7 @@
 from typing import Any
 
 from mosaik.errors import Offline, OutcomeUnknown
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.request import Request, resolve_each
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 

@@ -10,7 +10,7 @@ from typing import Any
 from mosaik._util.pacing import Window
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.primitives.position import IndexRange
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.batching import MAX_INFLIGHT_BYTES
 from mosaik.replica.requests.request import MAX_BATCH_BYTES
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome

@@ -11,12 +11,12 @@ import pytest
 
 from mosaik.errors import CodecError, GroupTerminated, Offline, OutcomeUnknown
 from mosaik.primitives.position import Applied, Index, IndexRange
-from mosaik.replica.calls.results import AppliedRange, Pending
+from mosaik.protocol.calls.command_codec import VALIDATED_PER_TURN
+from mosaik.protocol.calls.results import AppliedRange, Pending
 from mosaik.replica.port import LeaderTerm
 from mosaik.replica.requests.batching import (
     MAX_FILL_DELAY,
 )
-from mosaik.replica.requests.command_codec import VALIDATED_PER_TURN
 from mosaik.replica.requests.outcomes import InFlight
 from mosaik.replica.requests.request import (
     MAX_BATCH_BYTES,

@@ -9,7 +9,7 @@ from typing import Any, Final
 import pytest
 
 from mosaik.errors import GroupTerminated, QueryOffline
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.reads import ReadQueue
 from mosaik.replica.turns import SLICE
 

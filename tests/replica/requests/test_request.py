@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.errors import Offline, OutcomeUnknown, Rejected
 from mosaik.machines import Counter
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.batching import (
     BUSY_COMMANDS,
     FILLED_COMMANDS,

@@ -9,7 +9,7 @@ import pytest
 
 from mosaik.errors import Offline
 from mosaik.machines import Counter
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.request import APPLICATION, Request, resolve_feeds
 from tests.planting import replaces
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome

@@ -23,10 +23,10 @@ from mosaik.primitives.session_header import (
     unwrap,
     wrap,
 )
+from mosaik.protocol.calls.encoded_result import EncodedResult
 from mosaik.replica.apply.columns import Commands
 from mosaik.replica.apply.replay.executor import ReplayExecutor
 from mosaik.replica.apply.versions.code import MachineCode
-from mosaik.replica.calls.encoded_result import EncodedResult
 from mosaik.replica.sessions import session_table
 from mosaik.replica.sessions.idempotency import SESSION_MS, KeysFull
 from mosaik.replica.sessions.session_table import (

@@ -13,10 +13,10 @@ from mosaik._system import clocks
 from mosaik.admin.fetch import Selection, fetch_backups
 from mosaik.errors import NotRetained
 from mosaik.machines import Counter
-from mosaik.services.backup.bucket.bucket import open_bucket
-from mosaik.services.backup.bucket.run_format import RunHeader
+from mosaik.storage.backup.bucket.bucket import open_bucket
+from mosaik.storage.backup.bucket.run_format import RunHeader
 from mosaik.storage.backup.clock_offset import measure_offset
-from tests.services.backup.bucket.logs import CLUSTER, GROUP, Log
+from tests.storage.backup.bucket.logs import CLUSTER, GROUP, Log
 from tests.support.members import Member, Members
 from tests.support.probes import driver_of, replica_of
 from tests.waiting import until

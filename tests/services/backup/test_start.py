@@ -14,16 +14,16 @@ from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import GroupTerminated, SnapshotUnavailable
 from mosaik.machines import Counter
 from mosaik.replica import lifecycle
-from mosaik.services.backup.bucket.bucket import open_bucket
-from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.services.backup.problems import BACKUP_PROBLEMS
 from mosaik.services.backup.shipping.refusals import refuse_shorter_log
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.leadership import _is_ready
 from mosaik.services.status.build import describe_to_peer
+from mosaik.storage.backup.bucket.bucket import open_bucket
+from mosaik.storage.backup.bucket.names import BackupObject, Chain
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.planting import Bug, bug, edits, returns
-from tests.services.backup.bucket.logs import Log
+from tests.storage.backup.bucket.logs import Log
 from tests.support.members import Member, Members
 from tests.support.probes import replica_of
 from tests.waiting import leave_time, until

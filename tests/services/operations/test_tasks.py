@@ -14,9 +14,9 @@ from mosaik.machines import Counter
 from mosaik.machines.machine.replication import applied_tasks
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.tasks import commands
-from mosaik.replica.apply.task_reports import TaskFilter
+from mosaik.protocol.operators import operations
+from mosaik.protocol.reports.tasks import TaskFilter
 from mosaik.services.operations import tasks
-from mosaik.services.server import operations
 from mosaik.testing import Cluster, MachineHarness
 from tests.groups.upgrades.support import CONSENSUS, on_sqlite
 from tests.monitoring.metrics import registry_of

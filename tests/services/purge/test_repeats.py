@@ -23,10 +23,10 @@ from mosaik.errors import (
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.protocol.calls.command_codec import CommandCodec
+from mosaik.protocol.calls.results import Pending, resolve_batch, result_unavailable
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.replay.repeats import RepeatFilter
-from mosaik.replica.calls.results import Pending, resolve_batch, result_unavailable
-from mosaik.replica.requests.command_codec import CommandCodec
 from mosaik.replica.sessions import session_table
 from mosaik.replica.sessions.idempotency import MAX_RESULT_BYTES
 from mosaik.replica.sessions.purge_state import Begin, step_codec

@@ -16,9 +16,9 @@ from mosaik.machines.machine.replication import unfinished
 from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Rows
 from mosaik.machines.machine.sweeps import trimming
 from mosaik.machines.machine.tasks import lifecycle
-from mosaik.replica.apply.sweep_reports import SweepReport
+from mosaik.protocol.operators.purge_waiting import wait_for_sweeps
+from mosaik.protocol.reports.sweeps import SweepReport
 from mosaik.services.operations.timers import list_sweeps
-from mosaik.services.purge.waiting import wait_for_sweeps
 from mosaik.services.server import handlers
 from mosaik.testing import MachineHarness
 from tests.planting import edits, returns, skips
@@ -181,7 +181,7 @@ async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
 async def test_wait_for_sweeps_is_bounded(
     progress: list[int], looks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.services.purge.waiting._POLL", 1.0)
+    monkeypatch.setattr("mosaik.protocol.operators.purge_waiting._POLL", 1.0)
     left = [*progress]
 
     async def ask() -> list[SweepReport]:

@@ -23,11 +23,11 @@ from mosaik.machines import Counter, KeyValue, StateMachine
 from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.pack import Pack, encode_pack
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
+from mosaik.protocol.clients.wire import Kind, Outcome, Request, event_request_codec
+from mosaik.protocol.identity.credential import claims_codec, encode_claims
 from mosaik.replica.apply.versions.activation import VersionGate
-from mosaik.replica.identity.credential import claims_codec, encode_claims
 from mosaik.services.server import admission
 from mosaik.services.server.connection import ClientConnection
-from mosaik.services.server.wire import Kind, Outcome, Request, event_request_codec
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.testing import MachineHarness

@@ -10,7 +10,8 @@ import pytest
 from mosaik.client.handshake import authenticate
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
-from mosaik.services.server import operator_protocol, wire
+from mosaik.protocol.clients import wire
+from mosaik.protocol.operators import operator_protocol
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from mosaik.transport.contract import CloseReason
 from tests.client.raw_links import close_code

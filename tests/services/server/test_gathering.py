@@ -10,12 +10,12 @@ from mosaik.encoding.codec import Codec
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value.requests import Delete, Expire, Put
 from mosaik.primitives.session_header import SessionId, stamp
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
+from mosaik.protocol.clients.wire import Kind, Outcome, Request
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.requests.reads import ReadQueue
 from mosaik.replica.requests.request import Outcomes
 from mosaik.services.server.gathering import Gathering
-from mosaik.services.server.wire import Kind, Outcome, Request
 from mosaik.transport import CloseReason
 from tests.client.raw_links import LIMITS, close_code, frame, raw_link, receive
 from tests.client.settings import serving_with

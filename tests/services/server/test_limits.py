@@ -22,14 +22,15 @@ from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.key_value import Put, Transaction
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
-from mosaik.services.server import connection, lanes
-from mosaik.services.server.wire import (
+from mosaik.protocol.clients import lanes
+from mosaik.protocol.clients.wire import (
     PROTOCOL,
     Kind,
     Outcome,
     Reply,
     Request,
 )
+from mosaik.services.server import connection
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import CloseReason, tls
 from tests.client.raw_links import HEADER, LIMITS, close_code, frame, raw_link, receive

@@ -14,8 +14,9 @@ from mosaik.errors import Offline
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import permissions, requests
 from mosaik.primitives.ids import PeerId
-from mosaik.replica.apply.task_reports import TaskFilter
-from mosaik.services.server import handlers, operations, operator_log
+from mosaik.protocol.operators import operations
+from mosaik.protocol.reports.tasks import TaskFilter
+from mosaik.services.server import handlers, operator_log
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.state_machine.protocol.events import Item
 from tests.client.settings import serving_with

@@ -1,5 +1,6 @@
 """The list of the problems that fail nothing, which is kept apart from their texts."""
 
+from mosaik.protocol.reports.background import BACKGROUND_PROBLEMS
 from mosaik.services.backup.problems import BACKUP_PROBLEMS
 from mosaik.services.status.problems import (
     access,
@@ -10,7 +11,6 @@ from mosaik.services.status.problems import (
     resources,
     tasks,
 )
-from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
 from mosaik.services.status.problems.catalog import CATALOG
 
 

@@ -10,7 +10,7 @@ import pytest
 from mosaik.errors import Offline
 from mosaik.machines import NoOp
 from mosaik.monitoring.metrics import _time_left
-from mosaik.replica.telemetry.expiries import Expiries
+from mosaik.replica.expiries import Expiries
 from mosaik.services.server.handlers import _require_quorum
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from tests.support.fakes import FakeNode

@@ -20,9 +20,9 @@ from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine.declarations import schedule
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.primitives.peer import SecretKey
-from mosaik.replica.telemetry import limits
+from mosaik.protocol.reports import limits
+from mosaik.protocol.reports.background import BACKGROUND_PROBLEMS
 from mosaik.services.server import acceptor
-from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
 from tests.client.settings import serving_with
 from tests.etcd.support import connect, etcd_address, with_front
 from tests.groups.upgrades.support import on_sqlite

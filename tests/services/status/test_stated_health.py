@@ -7,14 +7,14 @@ from msgspec.structs import replace
 
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.client import handshake
+from mosaik.protocol.reports.background import BACKGROUND_PROBLEMS
+from mosaik.protocol.reports.group import Problem
+from mosaik.protocol.versions import BACKGROUND_IN_8, VersionRange
 from mosaik.replica.bonds import statuses
-from mosaik.replica.bonds.versions import BACKGROUND_IN_8, VersionRange
 from mosaik.services.leadership import _is_ready
 from mosaik.services.server import acceptor
 from mosaik.services.status import build
 from mosaik.services.status.problems import diagnosis
-from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
-from mosaik.services.status.reports import Problem
 from tests.groups.upgrades.support import speaking
 from tests.services.status.reports import codes
 from tests.support.members import SERVING, STABLE, Members

@@ -13,11 +13,11 @@ from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown, StorageFull, StorageUnavailable
 from mosaik.machines import Counter, Map
 from mosaik.primitives.ids import Digest
+from mosaik.protocol.reports.activity import MAX_EVENTS, Activity
 from mosaik.replica import state
 from mosaik.replica.bonds import statuses
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import BondMessage, bond_codec
-from mosaik.replica.telemetry.activity import MAX_EVENTS, Activity
 from tests.services.status.reports import SECRET, Broken, codes, report_with
 from tests.support.fakes import FakeStore, fast
 from tests.support.members import DISKLESS, STABLE, Members

@@ -16,11 +16,11 @@ from mosaik.groups.group import Group
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.hard_state import CommitHint
 from mosaik.primitives.session_header import SessionHeader
+from mosaik.protocol.calls.results import AppliedRange, Consistency, Pending
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.replay.executor import ReplayExecutor
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.connection import SharedConnection
-from mosaik.replica.calls.results import AppliedRange, Consistency, Pending
 from mosaik.replica.driver import Driver
 from mosaik.replica.log.io import LogIO, WriteOutcome
 from mosaik.replica.log.open import OpenedLog

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from mosaik.primitives.testimony import Testimony
-from mosaik.replica.witness import WitnessPublisher, WitnessReader
+from mosaik.protocol.calls.witness import WitnessPublisher, WitnessReader
 from tests.planting import edits, replaces
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug

@@ -16,7 +16,7 @@ from typing import Any, Final
 import pytest
 
 from mosaik.cli import output
-from mosaik.replica.calls.results import Pending
+from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.reads import ReadQueue
 from tests.simulation import Property, Scenario, run_seed
 from tests.simulation.cli import main

@@ -22,10 +22,10 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import PeerEntry, SecretKey, SignedPeerEntry
+from mosaik.protocol.calls.witness import WitnessFiles
+from mosaik.protocol.identity.config import Observer
+from mosaik.protocol.identity.key_uses import KeyUses
 from mosaik.replica.bonds.wire import PROTOCOL as BONDS
-from mosaik.replica.identity.config import Observer
-from mosaik.replica.identity.key_uses import KeyUses
-from mosaik.replica.witness import WitnessFiles
 from mosaik.storage import writer
 from mosaik.transport.contract import CloseReason, Link
 from tests.simulation.checks import MonitoredNode, PlainStore, Property

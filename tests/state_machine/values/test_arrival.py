@@ -32,7 +32,7 @@ from mosaik.encoding.records import FROZEN_DICTS
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.machines import register_type
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.state_machine.values.shapes import shape_of
 from mosaik.testing import MachineHarness, check_machine
 from tests.state_machine.values.bookings import BERLIN, OFFSET, REPEATED, Calendar, Slot

@@ -12,7 +12,7 @@ from mosaik import Machine, Retired, command
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.schema.calls.tree import Trees
 from mosaik.primitives.session_header import NO_SCOPE
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
 from tests.state_machine.values.bookings import BERLIN, COMMANDS, OFFSET, REPEATED, Calendar, Slot
 
 KEY_HASH: Final = "5cbcb0cee824b91866cd67f57a6643dd"

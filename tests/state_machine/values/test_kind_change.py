@@ -21,7 +21,7 @@ from mosaik.errors import CodecError
 from mosaik.machines.machine.cells import CellCodec, header_id
 from mosaik.machines.machine.declarations.describe import describe
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
-from mosaik.services.server.outcome_codec import OutcomeCodec
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
 from mosaik.state_machine.protocol.internals import result_codec_of
 from mosaik.state_machine.values.classes import Classes, require_storable_state
 from mosaik.state_machine.values.result_codec import ResultCodec

@@ -16,10 +16,10 @@ import pytest
 from examples.journal import Journal
 from mosaik import Machine, command, query
 from mosaik.errors import CommandFailed, Rejected
-from mosaik.groups import importing
 from mosaik.machines import Counter, Map
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.protocol.calls import importing
 from mosaik.storage import Batch, Storage, open_storage
 from mosaik.storage.engine import Decoders
 from tests.storage.adapter.stores import DictStore

@@ -9,7 +9,7 @@ from pydantic import BaseModel
 
 from mosaik import Machine, Rejected, command, query
 from mosaik.errors import CodecError
-from mosaik.services.server.outcome_codec import OutcomeCodec
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
 from mosaik.testing import Cluster, RequestFailed
 from mosaik.testing.processes.results import ResultReader
 

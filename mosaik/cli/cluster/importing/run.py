@@ -18,7 +18,7 @@ from mosaik.cli.cluster.importing.files import ColumnError, RowFile
 from mosaik.cli.output import ProgressBar, format_count, print_warning, progress_bar
 from mosaik.client import Client
 from mosaik.errors import ERROR_RESULTS, ImportStopped, Rejected
-from mosaik.groups.importing import describe_outcome
+from mosaik.protocol.calls.importing import describe_outcome
 
 
 class FileImport:

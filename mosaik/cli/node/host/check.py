@@ -13,8 +13,8 @@ from mosaik.client.settings import read_settings
 from mosaik.config import Config
 from mosaik.errors import ConfigError, GroupMismatch, MosaikError
 from mosaik.primitives.encryption import read_keys
+from mosaik.protocol.reports.group import GroupReport
 from mosaik.replica.apply.kind_choice import kind_of
-from mosaik.services.status.reports import GroupReport
 from mosaik.state_machine.protocol.schema_change import describe_refusals
 
 

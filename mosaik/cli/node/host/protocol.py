@@ -27,7 +27,8 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
         arguments: The settings that override the file.
         reloads: Whether each edit of the code is deployed, as ``--reload`` asks.
         is_successor: Whether another member still runs. The new member then checks its code, and waits.
-        witness_files: The directory that the members share with the command; see `mosaik.replica.witness`.
+        witness_files: The directory that the members share with the command; see
+            `mosaik.protocol.calls.witness`.
         has_random_port: Whether the supervisor has picked the port in ``arguments``.
     """
 

@@ -16,10 +16,10 @@ from mosaik.machines.machine.processes.messages import GroupCall, GroupReply
 from mosaik.primitives.idempotency_key import IdempotencyKey, hash_key
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Applied, Index
-from mosaik.replica.calls.results import result_unreadable
-from mosaik.replica.requests.command_codec import CommandCodec
-from mosaik.services.server.outcome_codec import OutcomeCodec
-from mosaik.services.server.query_codec import QueryCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
+from mosaik.protocol.calls.results import result_unreadable
+from mosaik.protocol.clients.outcome_codec import OutcomeCodec
+from mosaik.protocol.clients.query_codec import QueryCodec
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
 

@@ -17,7 +17,7 @@ from mosaik.machines.machine.tasks.commands import (
     RetryTasks,
 )
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
-from mosaik.replica.apply.task_reports import (
+from mosaik.protocol.reports.tasks import (
     TaskCounts,
     TaskFilter,
     TaskFunctionReport,

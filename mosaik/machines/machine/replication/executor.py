@@ -13,11 +13,11 @@ from mosaik.primitives.call_names import name_in
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.pack import PACK_NAME, names_in
 from mosaik.primitives.session_header import split_effects
+from mosaik.protocol.calls.encoded_result import EncodedResult
+from mosaik.protocol.reports.activity import CommandCounts
 from mosaik.replica.apply.columns import Commands
 from mosaik.replica.apply.executor import ReplicaExecutor
-from mosaik.replica.calls.encoded_result import EncodedResult
 from mosaik.replica.sessions.session_table import Deferred, SessionTable, Skipped
-from mosaik.replica.telemetry.activity import CommandCounts
 from mosaik.state_machine.protocol.context import ApplyContext
 
 #: How the metrics name each `CommandStatus`.

@@ -21,9 +21,9 @@ serve wrongly.
 
 from collections.abc import Iterable
 
+from mosaik.protocol.versions import SUPPORTED
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.bonds.bond import Bond
-from mosaik.replica.bonds.versions import SUPPORTED
 from mosaik.replica.port import CorePort
 
 

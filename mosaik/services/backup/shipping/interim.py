@@ -22,9 +22,9 @@ from collections.abc import Set
 from typing import Final
 
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import LogFacts, Schedule, is_period_over
+from mosaik.storage.backup.bucket.names import BackupObject
 
 #: An interim base must spare a restore this many bytes of log, and this many times its own stored size.
 _MIN_SAVING: Final = 8 << 20

@@ -6,8 +6,8 @@ A *chain* is the objects of one cluster under one group id and one encryption ke
 from collections.abc import Iterable, Set
 from typing import Final
 
-from mosaik.services.backup.bucket.coverage import Coverage, Span, by_chain
-from mosaik.services.backup.bucket.names import BackupObject, Chain
+from mosaik.storage.backup.bucket.coverage import Coverage, Span, by_chain
+from mosaik.storage.backup.bucket.names import BackupObject, Chain
 
 
 class Listing:

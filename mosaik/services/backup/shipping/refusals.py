@@ -6,7 +6,7 @@ from shlex import quote
 from mosaik._util.text import format_some
 from mosaik.errors import UnexpectedStore
 from mosaik.replica.log.earlier_cluster import ADVICE
-from mosaik.services.backup.bucket.names import BackupObject, Chain
+from mosaik.storage.backup.bucket.names import BackupObject, Chain
 
 
 def refuse_bootstrap(url: str, related: Sequence[BackupObject]) -> UnexpectedStore | None:

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple, Self
 
 from mosaik.config import BackupSection
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.shipping.listing import Listing
+from mosaik.storage.backup.bucket.names import BackupObject
 from mosaik.storage.backup.point import Moment
 
 #: The bytes of log after which a base is due, unless the snapshot is larger. A restore replays that log.

@@ -3,13 +3,13 @@
 from collections.abc import Iterable
 from typing import Final
 
-from mosaik.replica.sessions.purge_state import PurgeState
-from mosaik.services.backup.reports import (
+from mosaik.protocol.reports.backup import (
     BLOCKING_PURGE,
     BackupPurgeReport,
     BackupReport,
     RestorableRange,
 )
+from mosaik.replica.sessions.purge_state import PurgeState
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import Schedule
 

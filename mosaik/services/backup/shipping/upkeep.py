@@ -10,8 +10,6 @@ from typing import Final, NamedTuple
 
 from mosaik.errors import CorruptEntry, SnapshotUnavailable
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.services.backup.bucket.bucket import Bucket, ForkedBackup
-from mosaik.services.backup.bucket.names import BackupObject
 from mosaik.services.backup.shipping.interim import (
     find_interim,
     find_snapshot_to_ship,
@@ -27,6 +25,8 @@ from mosaik.services.backup.shipping.schedule import (
     is_base_due,
 )
 from mosaik.services.backup.shipping.source import LogSource
+from mosaik.storage.backup.bucket.bucket import Bucket, ForkedBackup
+from mosaik.storage.backup.bucket.names import BackupObject
 from mosaik.storage.backup.clock_offset import measure_offset
 
 

@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from mosaik._util.text import format_some
+from mosaik.protocol.reports.group import GroupReport, Problem
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.status.problems import members
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import GroupReport, Problem
 from mosaik.state_machine.protocol.call_health import MAX_REPORTS, TIME_REMEDY, CallReport
 
 TEXTS: Final = {

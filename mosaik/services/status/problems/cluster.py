@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from mosaik._util.text import format_some
 from mosaik.consensus import START_OVER, View
 from mosaik.encoding.digest import short
+from mosaik.protocol.reports.group import GroupReport, Problem
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import GroupReport, Problem
 
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
 

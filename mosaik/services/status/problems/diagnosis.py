@@ -7,7 +7,8 @@ the store is reported.
 from collections.abc import Iterator
 
 from mosaik.consensus import View, last_resort
-from mosaik.replica.apply.task_reports import TaskHealth
+from mosaik.protocol.reports.group import GroupReport, Problem
+from mosaik.protocol.reports.tasks import TaskHealth
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.backup.problems import backup_problems
 from mosaik.services.status.limits import NODE_LIMITS
@@ -26,7 +27,6 @@ from mosaik.services.status.problems import (
     upgrades,
 )
 from mosaik.services.status.problems.catalog import DISABLING, problem
-from mosaik.services.status.reports import GroupReport, Problem
 
 
 def find_problems(

@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Final
 
+from mosaik.protocol.reports.group import Problem
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.sessions.keys.shares import Limit
 from mosaik.services.status.limits import NEARLY_FULL
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import Problem
 
 _MORE_KEYS: Final = (
     "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."

@@ -5,10 +5,10 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from mosaik.replica.telemetry.limits import LimitReport
+from mosaik.protocol.reports.group import Problem
+from mosaik.protocol.reports.limits import LimitReport
 from mosaik.services.status.limits import LIMITS, is_nearly_reached
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import Problem
 
 TEXTS: Final = {
     "quota_reached": (

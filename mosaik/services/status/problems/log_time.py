@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Final
 
+from mosaik.protocol.reports.group import Problem
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import Problem
 from mosaik.storage.backup.clock_offset import format_offset, measure_offset
 
 TEXTS: Final = {

@@ -5,10 +5,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from mosaik.protocol.reports.group import Problem
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.state import LAG_SECONDS
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import Problem
 
 TEXTS: Final = {
     "ended": (

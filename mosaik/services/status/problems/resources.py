@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import Final
 
+from mosaik.protocol.reports.group import Problem
+from mosaik.protocol.reports.resources import ResourceKind, ResourceReport
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.telemetry.resource_reports import ResourceKind, ResourceReport
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import Problem
 
 #: None holds up a restart, which may be what brings more memory.
 TEXTS: Final = {

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from mosaik.replica.apply.sweep_reports import describe_stop
-from mosaik.replica.apply.task_reports import TaskHealth, TaskReport
+from mosaik.protocol.reports.group import GroupReport, Problem
+from mosaik.protocol.reports.sweeps import describe_stop
+from mosaik.protocol.reports.tasks import TaskHealth, TaskReport
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import GroupReport, Problem
 
 #: The most failed timers that a report counts. It is built on the event loop.
 _MAX_COUNTED: Final = 100

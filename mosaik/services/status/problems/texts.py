@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from mosaik.services.status.problems.background import BACKGROUND_PROBLEMS
-from mosaik.services.status.reports import Problem
+from mosaik.protocol.reports.background import BACKGROUND_PROBLEMS
+from mosaik.protocol.reports.group import Problem
 
 #: The severity, message and remedy of each problem, by its code.
 Texts = Mapping[str, tuple[str, str, str]]

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from mosaik.consensus import View
+from mosaik.protocol.reports.group import Problem
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.services.status.problems.texts import describe
-from mosaik.services.status.reports import Problem
 
 #: Seconds for which commands may wait for a new schema of the same version before that is a problem.
 _BRIEF_WAIT: Final = 2.0

@@ -19,9 +19,9 @@ from mosaik import EncryptionKey, Network, Operator
 from mosaik._util.loops import run_together
 from mosaik.errors import SnapshotUnavailable
 from mosaik.primitives.run import Entries
-from mosaik.replica.identity.config import ConsensusConfig
-from mosaik.services.backup.bucket.bucket import open_bucket
-from mosaik.services.backup.bucket.coverage import Coverage
+from mosaik.protocol.identity.config import ConsensusConfig
+from mosaik.storage.backup.bucket.bucket import open_bucket
+from mosaik.storage.backup.bucket.coverage import Coverage
 from tests.campaigns.faults import Fault, failed_leader, failed_node, kill
 from tests.campaigns.workload import Caller, Workload
 from tests.campaigns.workloads.backups.machine import Ledger

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from bench.keys.meter import Entry, Meter
 from mosaik.errors import DialError, Offline, OutcomeUnknown, ResultUnavailable, StorageError
-from mosaik.services.status.reports import GroupReport
+from mosaik.protocol.reports.group import GroupReport
 from mosaik.testing import ClusterNode
 from tests.campaigns.faults import Fault, kill
 from tests.campaigns.workload import Caller, Workload

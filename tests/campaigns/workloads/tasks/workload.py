@@ -14,7 +14,7 @@ from itertools import cycle
 from typing import Final, TypeVar
 
 from mosaik.errors import CommandFailed, Rejected
-from mosaik.replica.apply.task_reports import TaskReport
+from mosaik.protocol.reports.tasks import TaskReport
 from mosaik.state_machine.protocol.calls import Query
 from mosaik.testing import ProcessEnded, RequestFailed
 from tests.campaigns.faults import (

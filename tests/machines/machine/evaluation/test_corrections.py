@@ -18,10 +18,10 @@ from mosaik.errors import AdminDisabled, CodecError, ConfigError, DuplicateKey, 
 from mosaik.machines.key_value import KeyValue
 from mosaik.machines.machine.evaluation import corrections
 from mosaik.primitives.pack import Pack
-from mosaik.replica.apply.row_messages import Edit
+from mosaik.protocol.clients.wire import Kind
+from mosaik.protocol.operators.operations import PreviewCorrection
+from mosaik.protocol.operators.row_messages import Edit
 from mosaik.services.server.admission import authorize
-from mosaik.services.server.operations import PreviewCorrection
-from mosaik.services.server.wire import Kind
 from tests.client.raw_links import ask, is_denial, raw_link
 from tests.client.settings import serving_with
 from tests.planting import edits

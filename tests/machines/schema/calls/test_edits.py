@@ -12,7 +12,7 @@ from mosaik.machines.schema.calls.tree import Trees
 from mosaik.machines.schema.compare import compare
 from mosaik.machines.schema.history import History
 from mosaik.machines.schema.verdicts import judge
-from mosaik.replica.requests.command_codec import CommandCodec
+from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.state_machine.protocol.schema_change import SchemaChange, Verdict
 from tests.machines.schema.calls.support import release
 

@@ -8,6 +8,6 @@ from tests.support.members import Members
 def remote(members: Members, monkeypatch: pytest.MonkeyPatch) -> Remote:
     """The bucket to which all members of the test ship."""
     remote = Remote()
-    monkeypatch.setattr("mosaik.services.backup.bucket.bucket.open_bucket", remote.open)
+    monkeypatch.setattr("mosaik.storage.backup.bucket.bucket.open_bucket", remote.open)
     members.defaults.update(SHIPPING)
     return remote

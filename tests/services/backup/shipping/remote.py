@@ -12,11 +12,11 @@ from mosaik.groups.builder import KeyStage
 from mosaik.machines import Counter
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.run import Entries
-from mosaik.services.backup.bucket.bucket import Bucket
-from mosaik.services.backup.bucket.coverage import Coverage, path_from
-from mosaik.services.backup.bucket.end_marker import END_MARKER
-from mosaik.services.backup.bucket.names import BackupObject, parse_name
 from mosaik.services.backup.service import shipper_of
+from mosaik.storage.backup.bucket.bucket import Bucket
+from mosaik.storage.backup.bucket.coverage import Coverage, path_from
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
+from mosaik.storage.backup.bucket.names import BackupObject, parse_name
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.support.members import DISKLESS, AnyGroup, Members, Settings
 from tests.support.probes import replica_of, view_of

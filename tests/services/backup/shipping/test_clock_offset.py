@@ -9,10 +9,10 @@ import pytest
 from mosaik import Operator
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import NotRetained
-from mosaik.services.backup.bucket.bucket import Bucket
+from mosaik.protocol.operators.operations import GetStatus
 from mosaik.services.server.handlers import report_status
-from mosaik.services.server.operations import GetStatus
 from mosaik.services.status.build import describe_to_peer
+from mosaik.storage.backup.bucket.bucket import Bucket
 from tests.services.backup.shipping.remote import Remote, add, link_of, ship_first_base
 from tests.support.members import Members
 from tests.support.probes import replica_of

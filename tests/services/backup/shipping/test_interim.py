@@ -9,13 +9,13 @@ from mosaik import Machine, command
 from mosaik.config import BackupSection
 from mosaik.errors import SnapshotUnavailable
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.services.backup.bucket.bucket import Bucket
-from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.services.backup.service import shipper_of
 from mosaik.services.backup.shipping import interim
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import LogFacts, Schedule
 from mosaik.services.backup.shipping.upkeep import Plan, Upkeep
+from mosaik.storage.backup.bucket.bucket import Bucket
+from mosaik.storage.backup.bucket.names import BackupObject, Chain
 from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,

@@ -15,10 +15,6 @@ import pytest
 from mosaik.errors import SnapshotUnavailable
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.run import Entries
-from mosaik.services.backup.bucket.bucket import Bucket
-from mosaik.services.backup.bucket.coverage import Coverage
-from mosaik.services.backup.bucket.names import BackupObject, Chain, parse_name
-from mosaik.services.backup.bucket.plan import cut_after, plan_path
 from mosaik.services.backup.shipping.interim import find_interim, find_superseded
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import (
@@ -30,9 +26,13 @@ from mosaik.services.backup.shipping.schedule import (
 )
 from mosaik.services.backup.shipping.source import LogSource
 from mosaik.services.backup.shipping.upkeep import Plan, Upkeep
+from mosaik.storage.backup.bucket.bucket import Bucket
+from mosaik.storage.backup.bucket.coverage import Coverage
+from mosaik.storage.backup.bucket.names import BackupObject, Chain, parse_name
+from mosaik.storage.backup.bucket.plan import cut_after, plan_path
 from tests.planting import Change, edits
-from tests.services.backup.bucket.logs import CLUSTER, GROUP, Log
-from tests.services.backup.bucket.racing import Racing, decode_inline, pause
+from tests.storage.backup.bucket.logs import CLUSTER, GROUP, Log
+from tests.storage.backup.bucket.racing import Racing, decode_inline, pause
 
 LOG: Final = Log(200)
 CHAIN: Final = Chain.of(GROUP, CLUSTER, ())

@@ -10,10 +10,10 @@ import pytest
 from mosaik import ConfigError, GroupKey, Network
 from mosaik.errors import GroupTerminated
 from mosaik.primitives.encryption import EncryptionKey
-from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.shipping import status
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.source import LogSource
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
 from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,

@@ -5,10 +5,9 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from mosaik.errors import GroupTerminated
-from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.shipping.shipper import Shipper
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
 from tests.planting import Edit, edits
-from tests.services.backup.bucket.short import cut
 from tests.services.backup.shipping.remote import (
     INTERVAL,
     DurableMemory,
@@ -21,6 +20,7 @@ from tests.services.backup.shipping.remote import (
     shipping,
     snapshot_all,
 )
+from tests.storage.backup.bucket.short import cut
 from tests.support.members import AnyGroup, Members
 from tests.waiting import leave_time, until
 

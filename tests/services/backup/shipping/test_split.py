@@ -6,13 +6,13 @@ import pytest
 
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.replica.bonds.wire import BackupStatus
-from mosaik.services.backup.bucket.end_marker import END_MARKER
 from mosaik.services.backup.service import describe_backup
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.leadership import _is_ready
 from mosaik.services.purge import backups
 from mosaik.services.purge.progress import report_purge
 from mosaik.services.status.build import describe_to_peer
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
 from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,

@@ -8,14 +8,14 @@ from mosaik import ConfigError
 from mosaik.config import BackupSection
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.services.backup.bucket.end_marker import END_MARKER
-from mosaik.services.backup.bucket.names import BackupObject, Chain
 from mosaik.services.backup.shipping import schedule, status
 from mosaik.services.backup.shipping.gaps import Gaps
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import LogFacts, Schedule, find_expired, is_base_due
 from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.upkeep import Upkeep
+from mosaik.storage.backup.bucket.end_marker import END_MARKER
+from mosaik.storage.backup.bucket.names import BackupObject, Chain
 from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,

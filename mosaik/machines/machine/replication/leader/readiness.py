@@ -13,9 +13,9 @@ from mosaik.machines.machine.sweeps.planning import awaited_sweep
 from mosaik.machines.machine.sweeps.slices import PERIOD_MS, SLICE_SECONDS
 from mosaik.machines.machine.sweeps.store import Sweep, SweepKind, sweeps_in
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.protocol.reports.sweeps import SweepReport, describe_stop, describe_sweep
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.kind import Obstacle
-from mosaik.replica.apply.sweep_reports import SweepReport, describe_stop, describe_sweep
 from mosaik.replica.port import CorePort
 
 

@@ -1,6 +1,6 @@
 """Create the tracing spans of commands, timers and tasks at the leader.
 
-See `mosaik.replica.calls.tracing` and `trace_rows`.
+See `mosaik.protocol.calls.tracing` and `trace_rows`.
 """
 
 from collections.abc import Callable, Hashable
@@ -31,7 +31,7 @@ from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.machines.machine.tasks.lifecycle import find_run
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.primitives.call_names import name_in
-from mosaik.replica.calls.tracing import TraceTable
+from mosaik.protocol.calls.tracing import TraceTable
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.context import ApplyContext
 

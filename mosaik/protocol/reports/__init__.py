@@ -1,0 +1,1 @@
+"""What a member reports about itself and its group."""

@@ -1,7 +1,0 @@
-"""The results and traces of a command or query, which are the same for a member and for a client.
-
-* `results` has the public types, and `encoded_result` has a result that is not yet decoded.
-* `key_conflict` builds the error for an idempotency key that was reused for another command.
-* `holding` has the reasons why a command waits for the log to record a default value.
-* `tracing` creates a call's span, and carries its trace context to the leader.
-"""
