@@ -13,7 +13,7 @@ from tests.support.fakes import KEY
 from tests.support.members import Members
 
 #: The replica's runtime and all handlers import `consensus`. Only a `Client` needs `machines`.
-UNUSED = {"admin", "consensus", "discovery", "machines", "replica.lifecycle", "storage"}
+UNUSED = {"admin", "consensus", "discovery", "machines", "replica", "services", "storage"}
 PROGRAM = """
 import sys
 from mosaik.cli import main
