@@ -1,6 +1,6 @@
 """Access to a group from a process that holds no replica.
 
-`Client` sends commands and queries. It passes each call to the `dispatcher`, which sends it and retries
+`Client` sends commands and queries. It passes each call to `dispatch/`, which sends it and retries
 it, and the `router` chooses the member to use. `direct` lets a blocking caller send a single query from its
 own thread. `operator` holds `Operator`, which administers a group.
 

@@ -38,9 +38,9 @@ from typing import Any, Final, NamedTuple
 from mosaik._system.gevent import unpatched
 from mosaik._util.interruptions import reraise_interruption
 from mosaik._util.logging import get_logger
-from mosaik.client.calls import Read
 from mosaik.client.connection import Connection, connect_directly
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.calls import Read
+from mosaik.client.dispatch.dispatcher import Dispatcher
 from mosaik.client.handshake import Credentials
 from mosaik.errors import CodecError, LinkClosed, MosaikError, ProtocolViolation
 from mosaik.primitives.machine_spec import MachineSpec
@@ -116,7 +116,7 @@ class _DirectConnection:
     def exchange(self, read: Read, dispatcher: Dispatcher, deadline: float) -> Reply | None:
         """Send a query and return its reply, or None if the connection must not be used again."""
         request = Request(next(self._ids), read.kind, [read.payload], read.version)
-        frame, frames = dispatcher.make_frame([request], self.main), self._frames
+        frame, frames = dispatcher.member.make_frame([request], self.main), self._frames
         try:
             self.lanes.send(requests_codec.encode(frame))
             while not frames:
@@ -132,7 +132,7 @@ class _DirectConnection:
         if len(replies.items) != 1 or (reply := replies.items[0]).id != request.id:
             return None
         if reply.index > frame.seen:
-            dispatcher.seen_directly = (replies.cluster, reply.index)
+            dispatcher.member.seen_directly = (replies.cluster, reply.index)
         return reply
 
     def decode(self, read: Read, reply: Reply) -> Any:
@@ -168,9 +168,9 @@ class DirectReads:
         direct, dispatcher = self._connection, self._dispatcher
         if (
             direct is None
-            or direct.main is not dispatcher.connection
+            or direct.main is not dispatcher.member.connection
             or len(read.payload) > _MAX_QUERY
-            or not dispatcher.has_lone_caller()
+            or not dispatcher.intake.has_lone_caller()
             or not direct.lock.acquire(blocking=False)
         ):
             return NOT_TRIED
@@ -195,12 +195,14 @@ class DirectReads:
 
     def resume(self, read: Read, attempt: Unfinished) -> Pending[Any]:
         """Continue a query on the event loop after `attempt` gave no result, and return its future."""
-        dispatcher, connection = self._dispatcher, self._dispatcher.connection
-        if connection is not None and dispatcher.has_lone_caller():
+        dispatcher, connection = self._dispatcher, self._dispatcher.member.connection
+        if connection is not None and dispatcher.intake.has_lone_caller():
             self._on_lone_query(connection)
         # The dispatcher can decode a reply only under the spec that it has.
         is_readable = attempt.reply and connection and connection.spec == attempt.spec
-        return dispatcher.resume(read, attempt.elapsed, attempt.reply if is_readable else None)
+        return dispatcher.intake.resume(
+            read, attempt.elapsed, attempt.reply if is_readable else None
+        )
 
     def _on_lone_query(self, main: Connection) -> None:
         if self._task is not None:

@@ -22,7 +22,7 @@ from mosaik.blocking import KV, Client, Group, Network
 from mosaik.blocking.handle import read
 from mosaik.blocking.loop import LoopThread
 from mosaik.client import direct
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.queues import Queues
 from mosaik.config import ClientsSection, Config
 from mosaik.errors import ConfigError, GroupError, GroupTerminated
 from mosaik.machines.key_value import GetRevision, KeyValueRejected, Range
@@ -182,8 +182,12 @@ def test_later_frames_carry_the_index_of_a_direct_result(node: Node, reader: Any
     written = node.group.execute(Echo.add())
     assert reader.query(Echo.one()) == 1
     dispatcher = read(reader, mosaik.Client[Any, Any, Any]._dispatcher)
-    assert dispatcher.connection is not None
-    assert dispatcher._seen < written <= dispatcher.make_frame([], dispatcher.connection).seen
+    assert dispatcher.member.connection is not None
+    assert (
+        dispatcher.member.seen
+        < written
+        <= dispatcher.member.make_frame([], dispatcher.member.connection).seen
+    )
 
 
 @pytest.mark.parametrize(("rejects", "expected"), [(True, Missing), (False, GroupError)])
@@ -256,7 +260,7 @@ def test_exception_of_a_signal_handler_reaches_the_caller_from_any_function(
 
     files: Any = NoFiles()
     dispatcher = read(reader, mosaik.Client[Any, Any, Any]._dispatcher)
-    monkeypatch.setattr(dispatcher, "witness", WitnessReader(files))
+    monkeypatch.setattr(dispatcher.member, "witness", WitnessReader(files))
     step = 0
     while is_interrupted_at(step, lambda: reader.query(Echo.repeat("text"))):
         open_direct(reader, Echo.repeat("other"))
@@ -304,11 +308,11 @@ def test_first_attempt_counts_towards_the_timeout(
 ) -> None:
     left: list[float] = []
 
-    def on_enqueue(self: Dispatcher, batch: Any, **_: object) -> None:
+    def on_enqueue(self: Queues, batch: Any, **_: object) -> None:
         left.append(batch.started + batch.timeout - self._loop.time())
 
     withhold_replies(monkeypatch, *node.connections())
-    monkeypatch.setattr(Dispatcher, "_enqueue", on_enqueue)
+    monkeypatch.setattr(Queues, "add", on_enqueue)
     with pytest.raises(QueryOffline, match=r"timed out after 0\.05 s"):
         reader.query(Echo.one(), timeout=0.05)
     assert left[0] < 0.01

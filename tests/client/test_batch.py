@@ -7,8 +7,8 @@ from typing import Any, assert_type
 import pytest
 
 from mosaik import Machine, Rejected, command
-from mosaik.client import dispatcher
 from mosaik.client.client import combine
+from mosaik.client.dispatch import intake
 from mosaik.errors import (
     BatchRejected,
     CodecError,
@@ -49,7 +49,7 @@ async def test_batch_returns_results_in_order_and_reports_rejections(members: Me
 async def test_refused_batch_sends_no_command(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    monkeypatch.setattr(dispatcher, "MAX_CALLS", 3)
+    monkeypatch.setattr(intake, "MAX_CALLS", 3)
     invalid: Any = "not a command"
     member = await members.start(SERVING, machine=Tally)
     async with member.client(Tally()) as client:

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from mosaik import Machine, Rejected, command, query
-from mosaik.client import dispatcher
-from mosaik.client.calls import CallBatch, ClientSession
+from mosaik.client.dispatch import dispatcher, intake
+from mosaik.client.dispatch.calls import CallBatch, ClientSession
 from mosaik.config import ClientsSection
 from mosaik.errors import (
     CommandFailed,
@@ -49,7 +49,7 @@ class Echo(Machine, name="echo"):
 
 @pytest.fixture(autouse=True)
 def join_calls_on_a_slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dispatcher, "_BATCH_TIME", 60)
+    monkeypatch.setattr(intake, "_BATCH_TIME", 60)
 
 
 def batch_of(id_: int, calls: int) -> CallBatch:
@@ -104,7 +104,8 @@ async def test_commands_of_a_batch_have_their_own_outcomes(
         for number in set(range(300)) - errors.keys():
             assert outcomes[number] == outcomes[0] + number
             assert outcomes[number].result == texts[number]
-        assert client._dispatcher()._seen == outcomes[-1]  # No later query may read an older state.
+        # No later query may read an older state.
+        assert client._dispatcher().member.seen == outcomes[-1]
 
 
 async def test_queries_of_a_batch_have_their_own_outcomes(members: Members) -> None:

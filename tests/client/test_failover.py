@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from mosaik import Consistency, Offline, OutcomeUnknown, QueryOffline
-from mosaik.client import dispatcher
+from mosaik.client.dispatch import order
 from mosaik.coordination import KV
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.replica.sessions import session_table
@@ -121,7 +121,7 @@ def test_command_after_a_long_pause_survives_expired_session_and_failover(
     monkeypatch: pytest.MonkeyPatch, has_written: bool
 ) -> None:
     monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
-    monkeypatch.setattr(dispatcher, "_PROBE_AFTER", 1)
+    monkeypatch.setattr(order, "_PROBE_AFTER", 1)
     with with_clients() as (cluster, clients):
         process = clients.new(timeout=60)
         settle_on_leader(cluster, process)
@@ -143,7 +143,7 @@ def test_probe_of_a_live_session_keeps_awaited_results(monkeypatch: pytest.Monke
     with with_clients() as (cluster, clients):
         process = clients.new()
         first = lose_reply(cluster, process)
-        monkeypatch.setattr(dispatcher, "_PROBE_AFTER", 0)
+        monkeypatch.setattr(order, "_PROBE_AFTER", 0)
         second = process.start(add)
         assert [cluster.finish(first), cluster.finish(second)] == [2, 3]
 

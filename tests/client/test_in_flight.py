@@ -67,7 +67,7 @@ def test_window_stays_open_when_only_the_latency_rises(trouble: Trouble) -> None
     async def call(client: AnyClient) -> None:
         for _ in range(8):
             await client.execute(ADD)
-            limits.append(dispatcher_of(client)._in_flight._pace.limit)
+            limits.append(dispatcher_of(client)._table.sent.commands._pace.limit)
 
     with with_clients() as (cluster, clients):
         process = clients.new(cluster.leader)
@@ -91,7 +91,7 @@ def test_one_stall_makes_no_waiting_command_late() -> None:
         process = clients.new(cluster.leader)
         process.run(lambda client: client.connect())
         task = process.start(burst)
-        cluster.run_until(lambda: dispatcher_of(process.client)._in_flight.count)
+        cluster.run_until(lambda: dispatcher_of(process.client)._table.sent.commands.count)
         process.loop.pause()
         cluster.run_for(1.2)
         process.loop.resume()

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from mosaik import Consistency, Digest, blocking
-from mosaik.client import dispatcher
-from mosaik.client.calls import CallBatch
-from mosaik.client.dispatcher import Dispatcher
-from mosaik.client.in_flight import CommandsInFlight
+from mosaik.client.dispatch import intake
+from mosaik.client.dispatch.calls import CallBatch
+from mosaik.client.dispatch.in_flight import CommandsInFlight
+from mosaik.client.dispatch.sender import Sender
+from mosaik.client.dispatch.table import CallTable
 from mosaik.config import ClientsSection
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.machines import ApplyContext, StateMachine
@@ -24,7 +25,7 @@ from mosaik.replica.requests.request import Request
 from tests.client.processes import AnyClient
 from tests.client.settings import serving_with
 from tests.groups.lagging import hold_applying
-from tests.planting import Change, edits, returns
+from tests.planting import Change, replaces, returns, skips
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 from tests.support.probes import dispatcher_of
@@ -163,7 +164,7 @@ async def test_late_command_that_may_have_reached_a_member_has_an_unknown_outcom
         with hold_applying(member):
             sent = client.execute(0)
             await asyncio.sleep(0.01)
-            connection = dispatcher_of(client).connection
+            connection = dispatcher_of(client).member.connection
             assert connection is not None
             connection.link.close(0, "the test broke the link")
             late_from(monkeypatch, 0)
@@ -200,9 +201,9 @@ async def test_refused_commands_are_repeated_in_order_and_in_one_session(
         for number in range(400):
             calls.append(client.execute(number))
             await asyncio.sleep(0)
-        session = dispatcher_of(client)._session
+        session = dispatcher_of(client)._order.session
         await asyncio.gather(*calls)
-        assert dispatcher_of(client)._session is session
+        assert dispatcher_of(client)._order.session is session
     assert machine.numbers == list(range(400))
 
 
@@ -212,7 +213,7 @@ async def test_lasting_refusal_ends_in_offline_and_does_not_open_the_window(
     machine = Journal()
     member = await members.start(SERVING, machine=machine)
     async with member.client(Journal()) as client:
-        pace = dispatcher_of(client)._in_flight._pace
+        pace = dispatcher_of(client)._table.sent.commands._pace
         before = pace.limit
         with monkeypatch.context() as patch:
             refuse(patch, lambda: True)
@@ -231,7 +232,7 @@ async def test_lasting_refusal_ends_in_offline_and_does_not_open_the_window(
 async def test_gather_beyond_the_limit_keeps_the_outcome_of_each_call(
     members: Members, monkeypatch: Patch
 ) -> None:
-    monkeypatch.setattr(dispatcher, "MAX_CALLS", 3)
+    monkeypatch.setattr(intake, "MAX_CALLS", 3)
     machine = Journal()
     member = await members.start(SERVING, machine=machine)
     async with member.client(Journal()) as client:
@@ -250,13 +251,13 @@ async def test_callers_that_await_and_imports_wait_beyond_the_limit(
         await client.query(None)
         await client.execute_many([number] * 4)
 
-    monkeypatch.setattr(dispatcher, "MAX_CALLS", 3)
+    monkeypatch.setattr(intake, "MAX_CALLS", 3)
     member = await members.start(SERVING, machine=Journal)
     async with member.client(Journal()) as client:
         callers = [call(client, number) for number in range(20)]
         outcomes = await outcomes_of([*callers, client.execute_each(range(50))])
         assert outcomes == [None] * 20 + [50]
-        assert not dispatcher_of(client)._trusted.callers
+        assert not dispatcher_of(client).intake._trusted.callers
 
 
 async def test_tasks_that_each_abandon_one_call_are_refused_near_the_limit(
@@ -268,7 +269,7 @@ async def test_tasks_that_each_abandon_one_call_are_refused_near_the_limit(
     machine = Journal()
     member = await members.start(SERVING, machine=machine)
     async with member.client(Journal()) as client:
-        monkeypatch.setattr(dispatcher, "MAX_CALLS", 16)
+        monkeypatch.setattr(intake, "MAX_CALLS", 16)
         with hold_applying(member):
             calls = [(await asyncio.create_task(leave(number)))[0] for number in range(40)]
         assert having(await outcomes_of(calls), int) == {*range(19)}
@@ -290,7 +291,7 @@ async def test_threads_of_a_blocking_client_wait_beyond_the_limit(
         ):
             return [each.result for each in pool.map(client.execute, range(40))]
 
-    monkeypatch.setattr(dispatcher, "MAX_CALLS", 1)
+    monkeypatch.setattr(intake, "MAX_CALLS", 1)
     member = await members.start(SERVING, machine=Journal, memory_links=False)
     assert await asyncio.to_thread(work) == list(range(40))
 
@@ -307,15 +308,15 @@ BUGS: dict[str, tuple[Callable[[Members, Patch], Awaitable[None]], Change]] = {
     "late commands are sent": (open_loop, returns(CommandsInFlight.is_late, False)),
     "an idle client drops commands": (
         test_client_with_nothing_in_flight_sends_a_late_command,
-        returns(Dispatcher._may_drop_late, True),
+        returns(Sender._may_drop_late, True),
     ),
     "parts have their own deadlines": (
         test_late_part_of_execute_many_takes_all_later_parts_with_it,
-        edits(Dispatcher.submit_many, "= whole, started", "= whole, batch.started"),
+        skips(CallTable.restart),
     ),
     "an earlier attempt is forgotten": (
         test_late_command_that_may_have_reached_a_member_has_an_unknown_outcome,
-        edits(Dispatcher._give_up, "batch.is_in_doubt or ", ""),
+        replaces(CallTable._may_be_applied, lambda table, batch: batch.id in table.sent.batches),
     ),
     "unawaited calls have no limit": (
         test_gather_beyond_the_limit_keeps_the_outcome_of_each_call,
@@ -323,7 +324,7 @@ BUGS: dict[str, tuple[Callable[[Members, Patch], Awaitable[None]], Change]] = {
     ),
     "abandoned calls have no limit": (
         test_tasks_that_each_abandon_one_call_are_refused_near_the_limit,
-        edits(Dispatcher._exceed, " and not is_overdrawn", ""),
+        returns(intake._is_overdrawn, False),
     ),
 }
 

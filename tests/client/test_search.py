@@ -201,7 +201,7 @@ def test_clients_in_the_queue_of_an_address_dial_the_next_only_if_it_is_silent(
         return Mock(), Mock(election_timeout=1.0, status=Mock(cluster=b"", is_stranded=False))
 
     async def rush(_: AnyClient) -> None:
-        dispatchers = [Mock(connection=None) for _ in range(48)]
+        dispatchers = [Mock(member=Mock(connection=None)) for _ in range(48)]
         routers = [
             router.Router(AsyncMock(), Mock(machine=None), ["first", "second"], each)
             for each in dispatchers
@@ -285,7 +285,7 @@ async def test_new_client_waits_while_a_first_start_awaits_its_first_group(
     client = member.client(Counter(), timeout=60)
     call = client.execute(Counter.Increment(1))
     member.join(key=OTHER_KEY, consensus=ConsensusConfig(bootstrap_expect=3))
-    await until(lambda: client._dispatcher().dial_error is not None)
+    await until(lambda: client._dispatcher().member.dial_error is not None)
     await asyncio.sleep(0.01)
     await members.join(host=member.network)
     assert (await call).result == 1

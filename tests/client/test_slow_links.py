@@ -72,7 +72,7 @@ def client_keeps_lock(load: Load) -> bool:
             cluster.run(leader, KV(cluster.group(leader)).put("huge", HUGE))
         process = clients.new(leader, timeout=60)
         process.run(lambda client: client.connect())
-        first = dispatcher_of(process.client).connection
+        first = dispatcher_of(process.client).member.connection
         cluster.world.network.rates[process.client.peer] = CLIENT_RATE
         is_held = process.run(lambda client: is_held_through(load, client))
         return is_held and first is not None and not first.link.closed

@@ -289,7 +289,7 @@ async def test_lying_client_gets_a_stale_answer_only_for_itself(
     liar, honest = [worker_of(leader, beside=followers[0]) for _ in range(2)]
     async with liar, honest:
         old = evidence_of(followers[0])
-        monkeypatch.setattr(liar._dispatcher().witness, "read", Mock(return_value=old))
+        monkeypatch.setattr(liar._dispatcher().member.witness, "read", Mock(return_value=old))
         cut_off(members, leader, monkeypatch)
         await write_under_new_leader(*followers)
         answers = await asyncio.gather(read(honest), read(liar), read(honest))

@@ -127,9 +127,9 @@ async def test_client_without_an_answer_names_mdns(
     monkeypatch.setattr(mdns, "FIRST_ANSWERS", 0.01)
     client = Client(name, mdns=True, key=KEY, machine=KeyValue())
     dispatcher = client._dispatcher()
-    await until(lambda: dispatcher.dial_error)
-    assert isinstance(dispatcher.dial_error, DialError)
-    assert "no node answered by mDNS" in str(dispatcher.dial_error)
+    await until(lambda: dispatcher.member.dial_error)
+    assert isinstance(dispatcher.member.dial_error, DialError)
+    assert "no node answered by mDNS" in str(dispatcher.member.dial_error)
     await client.close()
 
 

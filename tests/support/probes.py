@@ -6,7 +6,7 @@ A path that several tests follow gets a function here, so that a move in the lib
 from typing import Any
 
 from mosaik import Client, Group, Network
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.dispatcher import Dispatcher
 from mosaik.client.router import Router
 from mosaik.consensus.effects import View
 from mosaik.discovery.discovery import DiscoveryService

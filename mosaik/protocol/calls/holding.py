@@ -6,8 +6,6 @@ client needs them and must not load the consensus core.
 
 from typing import Final
 
-#: The most seconds that a command waits behind a held one.
-MAX_WAIT_BEHIND: Final = 0.25
 #: Why a command waits for the leader, and why that of a client with a credential is held.
 AWAITS_LEADER: Final = "the leader has yet to record a new default"
 NEEDS_MEMBER: Final = (

@@ -18,7 +18,7 @@ from mosaik import (
     command,
     query,
 )
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.cancels import Cancels
 from mosaik.errors import QueryOffline, TimeLimitExceeded
 from mosaik.machines import Counter
 from mosaik.machines.machine.replication.leader.fairness import Fairness
@@ -257,7 +257,7 @@ async def test_queries_do_not_run_once_their_caller_has_given_up(
         assert not requests_of(members[0].group)._reads._waiting
         assert not requests_of(members[0].group)._reads._scheduler.is_contended
         if kind == "client" and ending != "close":
-            assert not reader._dispatcher()._sent
+            assert not reader._dispatcher()._table.sent.batches
             assert not reader._dispatcher().is_waiting()
 
 
@@ -388,7 +388,7 @@ async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs(
             ran.append("")
             # A client on this loop cannot notice the silence, so it is disconnected for it.
             for each in impatient:
-                connection = each._dispatcher().connection
+                connection = each._dispatcher().member.connection
                 assert connection is not None
                 connection.link.close(CloseReason.CANCELLED, "silent")
             return super().query(query)
@@ -417,7 +417,7 @@ BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
         test_callers_take_turns_and_fast_methods_pass_all_slow_ones,
     ),
     "the client does not cancel": (
-        skips(Dispatcher.cancel_abandoned),
+        skips(Cancels.cancel_abandoned),
         lambda members: test_queries_do_not_run_once_their_caller_has_given_up(
             "client", "timeout", members
         ),

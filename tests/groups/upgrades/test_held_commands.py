@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.other_code import OtherCode
+from mosaik.client.dispatch.table import CallTable
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.evaluation.workspace import Workspace
@@ -26,7 +27,7 @@ from tests.groups.upgrades.other_code import (
     with_tax,
 )
 from tests.groups.upgrades.releases import field, release
-from tests.planting import Change, edits, returns
+from tests.planting import Change, edits, returns, skips, wraps
 from tests.support.fakes import KEY
 from tests.support.members import Members, Settings
 
@@ -224,7 +225,7 @@ async def test_feed_of_a_held_command_is_refused(members: Members) -> None:
 async def test_member_refuses_for_a_client_that_does_not_hold_its_commands(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    returns(Dispatcher._hold_reason, "").plant(monkeypatch)
+    returns(OtherCode._hold_reason, "").plant(monkeypatch)
     leader, canary, _ = await members.form(3, machine=OLD)
     await deploy(shop := LARGE_FIELD, canary)
     async with canary.client(shop()) as client:
@@ -265,6 +266,17 @@ async def test_held_command_has_an_unknown_outcome_if_an_earlier_attempt_was_not
 
 
 ORDER = test_held_command_keeps_the_order_and_fails_no_other_command
+
+
+def ignoring_the_blocked(submit):
+    def overtake(session, *arguments, **options):
+        blocked, session._blocked = session._blocked, None
+        submit(session, *arguments, **options)
+        session._blocked = session._blocked or blocked
+
+    return overtake
+
+
 BUGS: dict[str, tuple[Callable[[Members], Awaitable[None]], Change]] = {
     "row leaves the default out": (
         test_leader_stores_no_row_that_leaves_out_a_default_above_the_limit,
@@ -276,11 +288,11 @@ BUGS: dict[str, tuple[Callable[[Members], Awaitable[None]], Change]] = {
     ),
     "rest of a batch is applied": (
         partial(test_batch_with_a_held_command_is_refused_as_a_whole, is_client=True),
-        edits(Dispatcher._give_up, "batch.whole and batch.deferral", "False"),
+        skips(CallTable._give_up_rest),
     ),
     "blocked command is overtaken": (
         partial(ORDER, is_client=False),
-        edits(OwnSession.submit, " or self._blocked", ""),
+        wraps(OwnSession.submit, ignoring_the_blocked),
     ),
 }
 

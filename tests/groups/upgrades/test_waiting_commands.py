@@ -10,12 +10,11 @@ from typing import Any
 
 import pytest
 
-from mosaik.client.dispatcher import Dispatcher
 from mosaik.errors import Offline, OutcomeUnknown
-from mosaik.replica.requests.session import OwnSession
+from mosaik.protocol.calls.sender_rules import SenderRules
 from tests.groups.upgrades.rollout import Rollout, rollout
 from tests.machines.schema.calls.support import release
-from tests.planting import Change, edits
+from tests.planting import skips
 from tests.support.probes import requests_of
 
 pytestmark = pytest.mark.slow
@@ -106,16 +105,10 @@ def test_held_commands_count_against_the_limit_of_the_queue() -> None:
         run(group, "leader", work)
 
 
-BUGS: dict[str, Change] = {
-    "leader": edits(OwnSession._on_skipped, "str(outcome), 1", "str(outcome), 0"),
-    "client": edits(Dispatcher._take_commands, "if self._window", "if False"),
-}
-
-
-@pytest.mark.parametrize("sender", BUGS)
+@pytest.mark.parametrize("sender", ["leader", "client"])
 def test_planted_repetition_of_all_commands_floods_the_log(
     sender: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    BUGS[sender].plant(monkeypatch)
+    skips(SenderRules.on_deferred).plant(monkeypatch)
     with pytest.raises(AssertionError, match="< 300"):
         test_waiting_commands_do_not_flood_the_log_and_then_run_in_order(sender)

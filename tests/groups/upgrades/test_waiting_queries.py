@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from mosaik import Consistency
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.other_code import OtherCode
 from mosaik.errors import QueryOffline, VersionNotInForce
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.replica.apply.versions.deferral import Deferrals
@@ -16,7 +16,7 @@ from mosaik.replica.requests.reads import ReadQueue
 from tests.groups.upgrades.member_calls import lead, problems, read, run
 from tests.groups.upgrades.releases import attribute, release
 from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE
-from tests.planting import Change, edits, returns
+from tests.planting import Change, edits, returns, skips
 from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, requests_of
 from tests.waiting import until
@@ -170,7 +170,7 @@ BUGS: dict[str, Change] = {
     "no wait": edits(Deferrals.on_query_failed, "if is_deferred:", "if False:"),
     "early query waits": returns(RowsCode.is_established, True),
     "member does not repeat": edits(ReadQueue._end_pause, "if has_expired:", "if True:"),
-    "client does not repeat": edits(Dispatcher._defer, "self._repeat, batch", "id, batch"),
+    "client does not repeat": skips(OtherCode._repeat),
 }
 
 

@@ -12,8 +12,8 @@ import pytest
 from mosaik import Client
 from mosaik.client import connection as client_connection
 from mosaik.client import handshake
-from mosaik.client.calls import CallBatch
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.calls import CallBatch
+from mosaik.client.dispatch.unanswered import Unanswered
 from mosaik.coordination import KV
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import MAX_NESTING
@@ -95,20 +95,18 @@ async def test_hostile_client_is_dropped_and_others_are_served(
 async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    count_sent = Dispatcher._count_sent
+    count_sent = Unanswered.add
 
-    def send_queries_as_new_kind(
-        dispatcher: Dispatcher, batch: CallBatch, request: Request
-    ) -> Request:
+    def send_queries_as_new_kind(sent: Unanswered, batch: CallBatch, request: Request) -> Request:
         if request.kind is Kind.STRONG_QUERY:
             request.kind = cast("Kind", 99)
-        return count_sent(dispatcher, batch, request)
+        return count_sent(sent, batch, request)
 
-    monkeypatch.setattr(Dispatcher, "_count_sent", send_queries_as_new_kind)
+    monkeypatch.setattr(Unanswered, "add", send_queries_as_new_kind)
     member = await members.start(SERVING)
     async with member.client(Counter()) as client:
         await client.execute(ADD)
-        connection = client._dispatcher().connection
+        connection = client._dispatcher().member.connection
         refusal, applied = await asyncio.gather(
             client.query(Counter.Value(), timeout=5), client.execute(ADD), return_exceptions=True
         )
@@ -116,7 +114,7 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
         assert "Upgrade mosaik on all members" in str(refusal)
         assert not isinstance(applied, BaseException)
         assert applied.result == 2
-        assert client._dispatcher().connection is connection
+        assert client._dispatcher().member.connection is connection
 
 
 async def test_error_says_that_the_disk_of_the_member_is_full(members: Members) -> None:

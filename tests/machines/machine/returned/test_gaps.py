@@ -7,7 +7,7 @@ import pytest
 from pydantic import BaseModel
 
 from mosaik import Machine, Unknown, command
-from mosaik.client.dispatcher import Dispatcher
+from mosaik.client.dispatch.other_code import OtherCode
 from mosaik.coordination import watch
 from mosaik.errors import CodecError, ConfigError, Rejected, ResultUnavailable, VersionNotInForce
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -205,7 +205,7 @@ def test_planted_leader_that_does_not_wait_applies_what_old_members_cannot_read(
 async def test_planted_client_that_sends_anyway_loses_the_result(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    returns(Dispatcher._keep_readable, True).plant(monkeypatch)
+    returns(OtherCode._keep_readable, True).plant(monkeypatch)
     member = await members.start(SERVING, machine=FIRST)
     async with member.client((edited := shop(*UNMARKED))()) as client:
         with pytest.raises(ResultUnavailable, match=r"applied at index .*Receipt\.amount"):

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from mosaik._util.pace import Pace
-from mosaik.client.calls import CallBatch, Flight
+from mosaik.client.dispatch.calls import CallBatch, Flight
 
 #: Commands leave one in this many of a member's places for requests to queries.
 _QUERY_SHARE: Final = 64

@@ -1,22 +1,17 @@
-"""A client's unfinished calls, their timeouts, and the session that makes its commands exactly-once.
+"""A client's calls, and the session that numbers its commands.
 
 Theory of operation
 -------------------
 Calls that are made together and differ only in their values form a `CallBatch`. The client keeps its
 books per batch: one record, one deadline and one range of sequence numbers. When the calls of a batch
 need different treatment, because only some fit a frame or have been answered, it is split.
-
-One timer serves all batches. Nearly every batch finishes long before its deadline, so finishing does nothing
-to the timer or to the heap of deadlines. The heap drops finished batches in bulk.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
 from copy import copy
-from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Any, Final, Literal
 
@@ -28,10 +23,18 @@ from mosaik.protocol.calls.results import Pending
 from mosaik.protocol.clients.wire import Kind
 from mosaik.state_machine.protocol.events import Follower
 
-#: The finished batches that the heap of deadlines may hold, beyond one for each unfinished one.
-_SPARE_DEADLINES: Final = 64
+#: The most calls in a batch. Each new batch takes this many ids.
+BATCH_CALLS: Final = 128
+#: The value of the call that closes or probes the session.
+CLOSE_SESSION: Final = object()
+# Python 3.11 is slow to look up the member of an enum.
+COMMAND: Final = Kind.COMMAND
+EVENTS: Final = Kind.EVENTS
+STRONG_QUERY: Final = Kind.STRONG_QUERY
+URGENT: Final = Kind.URGENT
+WEAK_QUERY: Final = Kind.WEAK_QUERY
 
-#: The kinds of call that a client queues. `Dispatcher` derives the other kinds of request from them.
+#: The kinds of call that a client queues. The other kinds of request are derived from them.
 CallKind = Literal[Kind.COMMAND, Kind.URGENT, Kind.STRONG_QUERY, Kind.WEAK_QUERY, Kind.EVENTS]
 
 
@@ -47,7 +50,7 @@ class Read(msgspec.Struct):
 
 
 class Flight(msgspec.Struct):
-    """The measurement of the commands that were sent in one frame; see `mosaik.client.in_flight`.
+    """The measurement of the commands that were sent in one frame; see `mosaik.client.dispatch.in_flight`.
 
     Attributes:
         missing: How many of the commands have no result yet.
@@ -172,51 +175,6 @@ class ClientSession:
         return self._id.wrap(self._first_unanswered, batch.sequence, payloads)
 
 
-class Deadlines:
-    """The timer that expires unfinished batches.
-
-    Args:
-        batches: The unfinished batches by id. The owner adds and removes them.
-        expire: Called with the batches whose deadline has passed, earliest first.
-    """
-
-    def __init__(
-        self, batches: dict[int, CallBatch], expire: Callable[[list[CallBatch]], None]
-    ) -> None:
-        self._batches = batches
-        self._expire = expire
-        self._loop = asyncio.get_running_loop()
-        self._due = inf
-        self._timer: asyncio.TimerHandle | None = None
-        #: The deadline and id of each batch. Some of them may have finished.
-        self._heap: list[tuple[float, int]] = []
-
-    def add(self, batch: CallBatch) -> None:
-        """Start the timeout of a new batch, or start it again for a batch whose timeout has just expired."""
-        if len(self._heap) > 2 * len(self._batches) + _SPARE_DEADLINES:
-            self._heap = [each for each in self._heap if each[1] in self._batches]
-            heapify(self._heap)
-        heappush(self._heap, (due := batch.started + batch.timeout, batch.id))
-        if due < self._due:
-            self._wake_at(due)
-
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._due, self._timer = inf, None
-
-    def _wake_at(self, due: float) -> None:
-        self.stop()
-        self._due, self._timer = due, self._loop.call_at(due, self._on_timer)
-
-    def _on_timer(self) -> None:
-        now = max(self._due, self._loop.time())  # A timer may fire a clock tick early.
-        self.stop()
-        batches, heap, expired = self._batches, self._heap, list[CallBatch]()
-        while heap and (heap[0][0] <= now or heap[0][1] not in batches):
-            if (batch := batches.get(heappop(heap)[1])) is not None:
-                expired.append(batch)
-        if heap:
-            self._wake_at(heap[0][0])
-        if expired:
-            self._expire(expired)
+def size_of(payloads: Sequence[bytes]) -> int:
+    """Return the total bytes of encoded calls."""
+    return len(payloads[0]) if len(payloads) == 1 else sum(map(len, payloads))
