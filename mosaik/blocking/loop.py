@@ -141,7 +141,10 @@ class LoopThread:
                 raise limit.failure(_ENDED, True) from self._crash
             raise without_effect(GroupTerminated(_ENDED)) from self._crash
         assert call.task is not None
-        return call.task.result()
+        try:
+            return call.task.result()
+        finally:
+            del call  # An error's traceback has this frame, and must not lead back to the error.
 
     def finish(self, work: Callable[[], Awaitable[object]], timeout: float | None = None) -> bool:
         """Await cleanup `work` on the loop, like `run`, but do not cancel it if the caller is interrupted.

@@ -39,7 +39,7 @@ from collections.abc import (
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import (
@@ -263,24 +263,26 @@ class Import:
 
     def _finish_round(self) -> None:
         """Report the current batch's outcomes and start a new batch, or raise what stops the import."""
+        # An error's traceback has this frame, so a variable that leads back to it would keep the rows.
+        if self._stopping_error() is not None:
+            raise cast("BaseException", self._stopping_error())
         current = self._round
-        errors = current.errors()
-        rejections: list[tuple[int, Rejected]] = []
-        for number, error in errors.items():
-            if not self._on_rejected or not isinstance(error, Rejected):
-                raise error
-            if isinstance(error, PermissionDenied):  # It would refuse all further rows too.
-                raise error
-            rejections.append((number, error))
-        if current.error is not None:
-            raise current.error
+        rejections = cast("dict[int, Rejected]", current.errors())
         if self._on_rejected:
-            for rejection in rejections:
+            for rejection in rejections.items():
                 self._on_rejected(*rejection)
         self._round = _Round(current.start + len(current.rows))
-        self._applied += len(current.rows) - len(errors)
+        self._applied += len(current.rows) - len(rejections)
         if self._on_progress and current.rows:
             self._on_progress(len(current.rows))
+
+    def _stopping_error(self) -> BaseException | None:
+        for error in self._round.errors().values():
+            if not self._on_rejected or not isinstance(error, Rejected):
+                return error
+            if isinstance(error, PermissionDenied):  # It would refuse all further rows too.
+                return error
+        return self._round.error
 
     def _total(self) -> int:
         if self._to_skip:
@@ -300,6 +302,8 @@ class Import:
         except BaseException as interruption:  # It must keep its class.
             interruption.__cause__ = self._report("it was interrupted")
             raise
+        finally:
+            self._round = _Round(self._round.start)  # Its errors' tracebacks lead back to it.
 
     def _report(self, reason: str) -> ImportStopped:
         current = self._round

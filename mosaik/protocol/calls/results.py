@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar
 
 from mosaik.errors import (
@@ -88,10 +87,9 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
     accept it. ``asyncio.wait`` rejects it, as it rejects every coroutine; wrap it in a task first.
     """
 
-    __slots__ = ("_is_dismissed", "_steps")
+    __slots__ = ("_is_dismissed",)
     #: Exists once a caller has stopped waiting without cancelling; see `mosaik.protocol.calls.unawaited`.
     _is_dismissed: bool
-    _steps: Generator[Any, None, T]
 
     def set_exception(self, exception: type[BaseException] | BaseException, /) -> None:
         """Fail the future with any exception.
@@ -111,26 +109,19 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
         self._is_dismissed = True
         return super().remove_done_callback(fn)
 
-    def send(self, value: Any, /) -> Any:
-        """Advance one step when a task runs this object as its coroutine."""
-        try:
-            steps = self._steps
-        except AttributeError:
-            steps = self._steps = self.__await__()
-        return next(steps)
+    # A task calls `send` and `throw`. As methods, they would put a frame into an error's traceback that leads
+    # back to the error, and that cycle would keep the command until the next garbage collection.
 
-    def throw(
-        self,
-        typ: type[BaseException] | BaseException,
-        val: BaseException | object = None,
-        tb: TracebackType | None = None,
-        /,
-    ) -> Any:
+    @property
+    def send(self) -> Callable[[Any], Any]:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        """Advance one step when a task runs this object as its coroutine."""
+        return self.__await__().send
+
+    @property
+    def throw(self) -> Callable[..., Any]:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         """Raise an exception in the task that runs this object. The operation continues."""
         self._is_dismissed = True
-        if isinstance(typ, BaseException):
-            raise typ
-        raise val if isinstance(val, BaseException) else typ()
+        return self.__await__().throw
 
     def close(self) -> None:
         """Declare that this object will not be awaited, as for a coroutine. The operation continues."""

@@ -14,7 +14,8 @@ overdraw separately, so that abandoned uploads do not shut out the small calls.
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Any, Final, Self
 
 #: The fraction of a limit by which abandoned calls may exceed it.
 OVERDRAFT: Final = 1 / 8
@@ -34,6 +35,26 @@ class Account:
         self.size += size
 
 
+@dataclass(eq=False, slots=True)
+class _Trust:
+    """A trusted call, and the callback of the futures that end the trust: the call and its task, if any.
+
+    ``ends`` is emptied at that time, because a failed call holds its command through its error.
+    """
+
+    ends: list[asyncio.Future[Any]]
+    count: int
+    size: int
+    end: Callable[[Self], None]
+
+    @property
+    def caller(self) -> asyncio.Future[Any]:
+        return self.ends[-1]
+
+    def __call__(self, _: object) -> None:
+        self.end(self)
+
+
 class TrustedCalls:
     """The calls that are presumed to be ``awaited``, and their ``callers``."""
 
@@ -41,8 +62,7 @@ class TrustedCalls:
         self.awaited: Final = Account()
         self._abandoned: Final = Account(), Account()
         self.callers: Final[set[object]] = set()
-        #: The caller that was trusted last, and the function that ends its trust.
-        self._latest: tuple[asyncio.Future[Any], Callable[[object], None]] | None = None
+        self._latest: _Trust | None = None
 
     def forgive(self) -> None:
         """Note that the limit has room, although the abandoned calls count against it."""
@@ -52,8 +72,8 @@ class TrustedCalls:
     def abandoned(self, size: int) -> Account:
         """Return the calls that were abandoned since `forgive`, and are like one of ``size`` bytes."""
         # Tasks that start together all run before the callback for the end of the first one does.
-        if self._latest is not None and self._latest[0].done():
-            self._latest[1](None)
+        if self._latest is not None and self._latest.caller.done():
+            self._end(self._latest)
         return self._abandoned[size > SMALL_CALL]
 
     def may_trust(self) -> bool:
@@ -65,22 +85,21 @@ class TrustedCalls:
         """Leave a call of ``count`` commands out of the limit, until it has finished or is abandoned."""
         task = asyncio.current_task()
         ends: list[asyncio.Future[Any]] = [call] if task is None else [call, task]
-        caller = ends[-1]
-
-        def on_end(_: object) -> None:
-            if not ends:
-                return
-            while ends:
-                ends.pop().remove_done_callback(on_end)
-            if self._latest is not None and self._latest[0] is caller:
-                self._latest = None
-            self.callers.remove(caller)
-            self.awaited.add(-count, -size)
-            if call.cancelled() or not call.done():
-                self._abandoned[size > SMALL_CALL].add(count, size)
-
-        self._latest = caller, on_end
-        self.callers.add(caller)
+        self._latest = trust = _Trust(ends, count, size, self._end)
+        self.callers.add(trust.caller)
         self.awaited.add(count, size)
         for each in ends:
-            each.add_done_callback(on_end)
+            each.add_done_callback(trust)
+
+    def _end(self, trust: _Trust) -> None:
+        if not trust.ends:
+            return
+        if self._latest is trust:
+            self._latest = None
+        self.callers.remove(trust.caller)
+        self.awaited.add(-trust.count, -trust.size)
+        call = trust.ends[0]
+        if call.cancelled() or not call.done():
+            self._abandoned[trust.size > SMALL_CALL].add(trust.count, trust.size)
+        while trust.ends:
+            trust.ends.pop().remove_done_callback(trust)

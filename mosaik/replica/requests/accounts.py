@@ -10,6 +10,9 @@ has no command waiting may fill it twice, so that the floods of other clients do
 
 **The application is refused only what it does not await**; see `mosaik.protocol.calls.trust`. That is tracked
 from half the limit on, so that callers who await do not leave the others without room.
+
+**A lasting backlog also pays for the log's cache**, which keeps each recent entry twice. A flood would otherwise
+take the limit and that cache besides. A producer whose backlog drains between its portions has the whole limit.
 """
 
 from typing import Final
@@ -23,6 +26,11 @@ from mosaik.replica.requests.request import Request
 #: The bytes of memory of a remote command besides its encoding, and for each byte of the encoding.
 _REMOTE_COMMAND_BYTES: Final = 400
 _REMOTE_RATIO: Final = 2.5
+#: The most memory of the log's cache, and the largest fraction of the limit that is charged for it.
+_CACHE_BYTES: Final = 32 * 1024 * 1024
+_CACHE_SHARE: Final = 1 / 2
+#: Below this fraction of the limit, a backlog has drained.
+_DRAINED: Final = 1 / 8
 
 
 class EtcdOverloaded(Offline):
@@ -40,6 +48,8 @@ class Accounts:
         self.library: Final = Account()
         self._trusted: Final = TrustedCalls()
         self._footprint: Final = Footprint()
+        #: The value of ``sent`` in `admit` when the backlog last drained.
+        self._sent_before = 0
 
     def admit_remote(self, account: Account, size: int, *, is_waiting: bool) -> None:
         """Raise `Offline` if a remote caller's account has no room for a request of ``size`` bytes.
@@ -54,21 +64,28 @@ class Accounts:
                 f"there, and max_pending_bytes is {self.limit / 2**20:g} MiB. Retrying is safe"
             )
 
-    def admit(self, request: Request, count: int, size: int, requests: int, cause: str) -> None:
+    def admit(
+        self, request: Request, count: int, size: int, requests: int, sent: int, cause: str
+    ) -> None:
         """Raise `Offline` if the application has no room for ``request``.
 
         ``count`` and ``size`` are those of all unfinished commands of this node, and ``requests`` is the
-        number of the application's requests. ``cause`` says why they wait, if that is known. The new
-        request's own size does not count, so a command or batch of any size is accepted.
+        number of the application's requests. ``sent`` is the bytes of all commands that this node has ever
+        sent to a leader. ``cause`` says why the others wait, if that is known. The new request's own size does
+        not count, so a command or batch of any size is accepted.
         """
         if not count:
             self._footprint.restart(request)
+            self._sent_before = sent
             return
         trusted = self._trusted
         for other in (self.clients, self.renewals, self.etcd, self.library, trusted.awaited):
             count, size = count - other.count, size - other.size
         requests = max(requests - len(trusted.callers), 0)
         memory = self._footprint.estimate(max(count, 0), max(size, 0), requests)
+        if memory < _DRAINED * self.limit:
+            self._sent_before = sent
+        memory += min(2 * (sent - self._sent_before), _CACHE_BYTES, int(_CACHE_SHARE * self.limit))
         has_room = memory < self.limit
         if has_room:
             trusted.forgive()
