@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Generic, NamedTuple, TypeVar, Unpack
+from typing import Any, Final, Generic, NamedTuple, TypeVar, Unpack
 
 from mosaik.collections.base import Collection, OpenOptions
 from mosaik.collections.replica import queue
 from mosaik.collections.replica.elements import Elements, Keys, Priorities, TypeOf
-from mosaik.errors import ConfigError, OutOfRange
+from mosaik.errors import ConfigError, InvalidRequest, OutOfRange
 from mosaik.network import Network
 
 P = TypeVar("P")
@@ -18,6 +18,8 @@ V = TypeVar("V")
 P2 = TypeVar("P2")
 K2 = TypeVar("K2")
 V2 = TypeVar("V2")
+
+_OMITTED: Final[Any] = object()
 
 
 class QueueEntry(NamedTuple, Generic[P, K, V]):
@@ -221,8 +223,8 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
 
     async def remove_range(
         self,
-        low: P | None = None,
-        high: P | None = None,
+        low: P | None = _OMITTED,
+        high: P | None = _OMITTED,
         *,
         inclusive: tuple[bool, bool] = (True, False),
     ) -> int:
@@ -230,9 +232,19 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
 
         A bound of None means no limit on that side. The two flags of ``inclusive`` say whether ``low`` and
         ``high`` themselves belong to the range.
+
+        Raises:
+            Rejected: A bound is passed, and every bound that is passed is None.
         """
+        passed = [each for each in (low, high) if each is not _OMITTED]
+        if passed and all(each is None for each in passed):
+            raise InvalidRequest(
+                f"remove_range() got only None as a bound, and would remove every entry of {self.name!r}. "
+                "Skip the call while the bound is None. To remove all entries, use clear()"
+            )
         encode = self._priorities.encode_optional
-        return await self._write(queue.RemoveRange(encode(low), encode(high), *inclusive))
+        first, last = (encode(None if each is _OMITTED else each) for each in (low, high))
+        return await self._write(queue.RemoveRange(first, last, *inclusive))
 
     async def clear(self) -> int:
         """Remove all entries, and return their number."""

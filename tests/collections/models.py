@@ -238,6 +238,8 @@ class QueueModel:
         return sum(self.remove(key) is not None for key in keys)
 
     def remove_range(self, low: int | None, high: int | None, inclusive: tuple[bool, bool]) -> int:
+        if low is None and high is None:
+            raise Rejected("use clear()")
         first = -9 if low is None else low + (not inclusive[0])
         stop = 9 if high is None else high + inclusive[1]
         return self.remove_many([key for each, key, _ in self.plain if first <= each < stop])

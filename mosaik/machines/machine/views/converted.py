@@ -9,7 +9,7 @@ from mosaik.machines.machine.views.access import UNSAVED
 from mosaik.machines.machine.views.checked import CheckedElements
 from mosaik.machines.machine.views.elements import ITEMS, KEYS, Elements
 from mosaik.machines.machine.views.mappings import DictView
-from mosaik.state_machine.values.table import Table, set_key_type
+from mosaik.state_machine.values.table import Table, require_bound, set_key_type
 
 
 class ConvertedElements(CheckedElements):
@@ -79,6 +79,7 @@ class UnsortedTableView(DictView):
         return ((key, self[key]) for key, _ in self._keys().range(**conditions) if key in self)
 
     def delete_range(self, **conditions: Any) -> int:
+        require_bound(conditions)
         keys = [key for key, _ in self._keys().range(**conditions)]
         for key in keys:
             del self[key]
