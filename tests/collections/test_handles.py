@@ -378,3 +378,14 @@ async def test_snapshot_keeps_the_state_of_its_first_chunk_and_detects_a_missing
     machine.restore([first, *rest])
     await asyncio.sleep(0)
     assert set(machine.visible.items.values()) == {b"old"}
+
+
+async def test_missing_bound_does_not_empty_a_priority_queue() -> None:
+    async with Network("test", transport=MemoryHub().bind) as network:
+        queue = PriorityQueue.writer(network, "q", int, str, int, **ALONE)
+        await queue.extend((at, str(at), at) for at in range(4))
+        for bounds in ({"high": None}, {"low": None}, {"low": None, "high": None}):
+            with pytest.raises(Rejected, match=r"use clear\(\)"):
+                await queue.remove_range(**bounds)
+        assert await queue.remove_range(None, 1) == await queue.remove_range(3) == 1
+        assert await queue.remove_range() == 2

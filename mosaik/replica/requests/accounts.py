@@ -11,8 +11,9 @@ has no command waiting may fill it twice, so that the floods of other clients do
 **The application is refused only what it does not await**; see `mosaik.protocol.calls.trust`. That is tracked
 from half the limit on, so that callers who await do not leave the others without room.
 
-**A lasting backlog also pays for the log's cache**, which keeps each recent entry twice. A flood would otherwise
-take the limit and that cache besides. A producer whose backlog drains between its portions has the whole limit.
+**A lasting backlog also pays for the log's cache**, which keeps each recent entry twice. A flood would
+otherwise take the limit and that cache besides. A producer whose backlog drains between its portions has the
+whole limit.
 """
 
 from typing import Final
@@ -71,8 +72,8 @@ class Accounts:
 
         ``count`` and ``size`` are those of all unfinished commands of this node, and ``requests`` is the
         number of the application's requests. ``sent`` is the bytes of all commands that this node has ever
-        sent to a leader. ``cause`` says why the others wait, if that is known. The new request's own size does
-        not count, so a command or batch of any size is accepted.
+        sent to a leader. ``cause`` says why the others wait, if that is known. The new request's own size
+        does not count, so a command or batch of any size is accepted.
         """
         if not count:
             self._footprint.restart(request)
