@@ -30,6 +30,7 @@ from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.peer import SecretKey
 from mosaik.protocol.calls.witness import WitnessReader
 from mosaik.protocol.clients.wire import Replies, replies_codec
+from mosaik.services.server.calls.queries import ClientQueries
 from mosaik.services.server.connection import ClientConnection
 from mosaik.transport import tls
 from tests.blocking.support import KEY, direct_of, join, open_direct, until
@@ -79,7 +80,7 @@ class Node(NamedTuple):
     def connections(self) -> list[ClientConnection]:
         def find(group: Any) -> list[ClientConnection]:
             connection: Any = next(iter(replica_of(group).state.clients))
-            return [*connection._group.serve.__self__._connections]
+            return [*connection._steps.serve.func.__self__._connections]
 
         return read(self.group, find)
 
@@ -163,15 +164,15 @@ def test_lone_query_stays_on_its_thread_and_sees_the_last_write(
 def test_lone_query_behind_a_slow_one_is_answered_in_its_turn(
     reader: AnyClient, monkeypatch: pytest.MonkeyPatch, consistency: Consistency
 ) -> None:
-    total, run, had_turn = reader.query(Echo.value()), ClientConnection._query, list[bool]()
+    total, run, had_turn = reader.query(Echo.value()), ClientQueries._query, list[bool]()
 
-    def run_after_slow_query(connection: ClientConnection, *arguments: Any) -> None:
+    def run_after_slow_query(queries: ClientQueries, *arguments: Any) -> None:
         if not had_turn:
-            connection._scheduler.record("another caller", object, 0.1)
-        had_turn.append(connection._turn is not None)
-        run(connection, *arguments)
+            queries._scheduler.record("another caller", object, 0.1)
+        had_turn.append(queries._turn is not None)
+        run(queries, *arguments)
 
-    monkeypatch.setattr(ClientConnection, "_query", run_after_slow_query)
+    monkeypatch.setattr(ClientQueries, "_query", run_after_slow_query)
     hops = record_hops(monkeypatch)
     assert reader.query(Echo.value(), consistency) == total
     assert had_turn == [False, True]

@@ -81,7 +81,7 @@ async def test_member_stops_pushing_to_a_client_that_does_not_read(members: Memb
         for _ in range(30):
             await KV(other).put("k", bytes(5000))
     assert not waiting(member)
-    assert connection._pushed_bytes + connection._lanes.backlog < 3 << 20
+    assert connection.events._pushed_bytes + connection._lanes.backlog < 3 << 20
 
 
 async def test_dropped_watch_frees_its_request(members: Members) -> None:

@@ -122,6 +122,22 @@ TARGETS: Final = {
         (*CODEC, "mosaik.protocol.clients.outcome_codec"),
     ),
     "client-requests": Target(
-        requests_of_running_member, (served,), ("mosaik.services.server.connection",)
+        requests_of_running_member,
+        (served,),
+        (
+            "mosaik.services.server.connection",
+            *(
+                f"mosaik.services.server.calls.{part}"
+                for part in (
+                    "checker",
+                    "commands",
+                    "events",
+                    "outbox",
+                    "queries",
+                    "steps",
+                    "urgent",
+                )
+            ),
+        ),
     ),
 }

@@ -191,3 +191,11 @@ def report_denial(running: RunningGroup, reason: str, detail: object) -> None:
     setattr(counters, name, getattr(counters, name) + 1)
     template = f"%s: refused a client ({reason}): %s"  # Each reason has its own rate limit.
     _limited_log.warning(template, running.config, detail)
+
+
+def report_if_denied(running: RunningGroup, result: object) -> bool:
+    """If a call's ``result`` says that the client lacked a permission, log that and return True."""
+    is_denied = isinstance(result, PermissionDenied) and result.reason == "insufficient"
+    if is_denied:
+        report_denial(running, "insufficient", result)
+    return is_denied

@@ -25,7 +25,7 @@ from mosaik.machines.machine.replication.leader.fairness import Fairness
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.requests.reads import ReadQueue
 from mosaik.replica.requests.scheduler import QueryScheduler
-from mosaik.services.server.connection import ClientConnection
+from mosaik.services.server.calls.queries import ClientQueries
 from mosaik.services.server.stalled import StalledQueries
 from mosaik.transport.contract import CloseReason
 from tests.planting import Change, edits, returns, skips
@@ -423,7 +423,7 @@ BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
         ),
     ),
     "the member ignores it": (
-        skips(ClientConnection._cancel_queries),
+        skips(ClientQueries.cancel),
         lambda members: test_queries_do_not_run_once_their_caller_has_given_up(
             "client", "cancel", members
         ),

@@ -27,14 +27,13 @@ from mosaik.protocol.clients.wire import Kind, Outcome, Request, event_request_c
 from mosaik.protocol.identity.credential import claims_codec, encode_claims
 from mosaik.replica.apply.versions.activation import VersionGate
 from mosaik.services.server import admission
-from mosaik.services.server.connection import ClientConnection
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.testing import MachineHarness
 from tests.client.credentials import settled
 from tests.client.raw_links import ask, frame, is_denial, raw_link
 from tests.client.shop import Shop
-from tests.planting import Bug, bug, edits, skips
+from tests.planting import Bug, bug, edits, skips, wraps
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 from tests.support.probes import applier_of, counters_of, machine_host_of
@@ -311,6 +310,11 @@ def test_query_outside_a_group_has_no_caller_to_trust() -> None:
 
 # -- planted bugs -----------------------------------------------------------------------------------
 
+
+def without_caller(run):
+    return lambda gate, query, **options: run(gate, query, **options | {"caller": None})
+
+
 _BUGS: Final = [
     (
         bug("names are ignored", skips(admission._require_allowed)),
@@ -327,7 +331,7 @@ _BUGS: Final = [
         test_limited_credential_watches_only_with_allow_watch,
     ),
     (
-        bug("a query has no caller", edits(ClientConnection._results, "=name)", "=None)")),
+        bug("a query has no caller", wraps(VersionGate.query, without_caller)),
         test_check_of_the_caller_in_a_query_refuses_other_credentials,
     ),
     (

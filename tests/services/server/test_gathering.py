@@ -131,6 +131,6 @@ async def test_single_command_is_checked_like_one_of_many(
         return b""
 
     alone = await send()
-    monkeypatch.setattr("mosaik.services.server.connection.plain_command_of", never_plain)
+    monkeypatch.setattr("mosaik.services.server.calls.checker.plain_command_of", never_plain)
     assert alone == await send()
     assert alone[0] is expected

@@ -154,7 +154,7 @@ async def test_refused_lock_waits_leave_nothing_on_the_member(members: Members) 
     (reply,) = await receive(link)
     (served,) = replica_of(member.group).state.clients
     assert reply.outcome is Outcome.ERROR
-    assert not vars(served)["_lock_waits"]
+    assert not served.events.lock_waits
 
 
 async def test_commands_of_one_frame_have_their_own_outcomes(members: Members) -> None:
