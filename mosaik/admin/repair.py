@@ -182,11 +182,11 @@ class _LogRepair:
         ]
 
     def _repair_range(self, gap: int, other: _LogRepair) -> bool:
-        first = self._engine.first_corrupt(self._identity, gap)
+        first = self._engine.repairs.first_corrupt(self._identity, gap)
         limit = SEGMENT_SIZE
         while limit <= _MAX_READ:
-            entries = other._engine.read_for_repair(other._identity, first, limit)
-            if self._engine.repair(self._identity, entries):
+            entries = other._engine.repairs.read_for_repair(other._identity, first, limit)
+            if self._engine.repairs.repair(self._identity, entries):
                 return True
             if sum(len(entry.sealed) for entry in entries) < limit:
                 break  # the other log has no more

@@ -148,7 +148,7 @@ def _require_deletable(store: EngineStore, logs: Sequence[StoredLogReport]) -> N
     """
     if not store.describe().engine.startswith("RocksDB"):
         return
-    with store.exclusive(), store.translate_errors():
+    with store.exclusive(), store.access.translate_errors():
         for log in logs:
             for _ in all_segments(store.catalog.segments(bytes.fromhex(log.group))):
                 pass

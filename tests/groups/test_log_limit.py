@@ -17,6 +17,7 @@ from mosaik.storage import open_storage
 from mosaik.storage.adapter import packing, single_entries
 from mosaik.storage.framework import catalog
 from mosaik.storage.framework.format.watermark import Mark
+from mosaik.storage.framework.rebind import move_log
 from tests.storage.adapter.stores import DictStore
 from tests.storage.support import PEER, identity
 from tests.support.fakes import fast
@@ -68,6 +69,6 @@ def test_move_that_the_limit_of_logs_refuses_keeps_the_mark_of_the_log(
     with closing(open_storage(Journal(path), peer=PEER)) as store:
         mark = store.shared.catalog.mark(old.group)
         with pytest.raises(StorageMismatch, match="limit of 1 logs"):
-            store.shared.move_log(old.group, identity("new"))
+            move_log(store.shared, old.group, identity("new"))
         store.idle()
         assert store.shared.catalog.mark(old.group) == mark != Mark()

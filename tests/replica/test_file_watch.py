@@ -242,7 +242,7 @@ async def test_rescue_outlasts_transient_error_and_acknowledges_nothing_meanwhil
                 assert isinstance(store, EngineStore)
                 large = Change(log=bytes(32), segments=[(1, bytes(2 << 20))])
                 with store.exclusive() as engine, pytest.raises(StorageFull):
-                    store.transact(engine, [large])
+                    store.access.transact(engine, [large])
             await until(lambda: copying.call_count > 1, 30)
             await reported(group, "files_lost")
             command = asyncio.ensure_future(group.execute(ONE, idempotency_key="once"))

@@ -257,6 +257,6 @@ class FakeStore(Store):
 
         def restore() -> None:
             vars(self._hooked.memory).update(saved)
-            self._hooked._slots.clear()
+            self._hooked.open_logs._slots.clear()
 
         return restore

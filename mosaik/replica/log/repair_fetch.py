@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 A replica that cannot read an acknowledged entry stays out of the group until it has tried a repair.
 It requests the entry from all bonded peers and writes back a response that fits its log
-(`EngineStore.repair`). This needs no leader. A group in which every replica has lost
+(`LogRepair.repair`). This needs no leader. A group in which every replica has lost
 a different entry recovers, as long as each entry is readable on some replica.
 
 If no peer has the entry, the replica must eventually start without it, because the others may need

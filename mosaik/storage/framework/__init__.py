@@ -2,10 +2,12 @@
 
 - Opening: `open` takes the lock and opens the engine, `ownership` and `rollback` check the store, and
   `pool` shares it within the process.
-- Writing: `store` commits the batches that `batch` has validated. `state` is what it keeps in memory.
+- The open store: `store` is a front for `access`, which runs the engine's transactions, for `marks`, which
+  keeps the watermark, and for `open_logs`. `state` is what it keeps in memory for a log.
+- Writing: `commit` commits the batches that `batch` has validated. `rebind` moves a log to another identity.
 - Reading: `log` reads entries, and `catalog` reads the metadata of the logs.
 - Corruption: `crash_recovery` checks the end of a log when it is opened, `verify` checks all of it, and
-  `repair` replaces corrupt entries.
+  `log_repair` replaces corrupt entries, as `repair` plans it.
 - `maintenance` has the operations of offline tools, `fork_safety` protects engines from forked children,
   and `format` defines the stored bytes.
 """

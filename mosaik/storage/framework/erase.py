@@ -21,10 +21,12 @@ def erase_pruned(store: EngineStore, log: GroupLog[Any]) -> bool:
             raise StorageUnavailable("the log is being repaired; try again later", url=store.url)
         group, pruned = log.identity.group, log.last_pruned
         # A prune keeps the whole segment in which it ends.
-        with store.translate_errors():
+        with store.access.translate_errors():
             rest = uncovered_segments(store.catalog.segments(group), pruned)
         kept = [(each.first, each.blob) for each in rest]
-        store.transact(engine, [Change(log=group, delete_below=pruned.index + 1, segments=kept)])
+        store.access.transact(
+            engine, [Change(log=group, delete_below=pruned.index + 1, segments=kept)]
+        )
     return erase_free_space(store)
 
 
@@ -36,5 +38,5 @@ def erase_free_space(store: EngineStore) -> bool:
     if store.rewriter is None:
         return False
     with store.exclusive():
-        store.change_files(store.rewriter.rewrite)
+        store.access.change_files(store.rewriter.rewrite)
     return True

@@ -63,14 +63,14 @@ class InspectedLog(NamedTuple):
 
 def list_groups(store: EngineStore) -> list[bytes]:
     """Return the groups whose log the store holds or should hold, corrupt or not."""
-    with store.exclusive(), store.translate_errors():
+    with store.exclusive(), store.access.translate_errors():
         return store.catalog.groups()
 
 
 def survey_logs(store: EngineStore) -> list[tuple[bytes, LogIdentity | CorruptEntry]]:
     """Return the group id of each stored or lost log, with its identity or the error from reading it."""
     logs: list[tuple[bytes, LogIdentity | CorruptEntry]] = []
-    with store.exclusive(), store.translate_errors():
+    with store.exclusive(), store.access.translate_errors():
         for group in store.catalog.groups():
             try:
                 logs.append((group, store.catalog.get(group).identity))
@@ -85,7 +85,7 @@ def inspect_log(store: EngineStore, group: bytes, after: LogId | None = None) ->
     With ``after``, the log appears to be pruned up to that entry, which hides any corruption before it.
     """
     catalog = store.catalog
-    with store.exclusive(group) as engine, store.translate_errors():
+    with store.exclusive(group) as engine, store.access.translate_errors():
         metadata, end_error, stored_end = catalog.get(group), None, 0
         try:
             if after is not None:
@@ -158,13 +158,15 @@ def _contradicts_mark(log: GroupLog[Any], mark: LogId) -> bool:
 def clear_faulty(store: EngineStore, group: bytes) -> bool:
     """Remove the record that a log has a corrupt entry, if every stored entry is readable again.
 
-    This undoes `EngineStore.mark_faulty`. Return True if the record was removed.
+    This undoes `LogRepair.mark_faulty`. Return True if the record was removed.
     """
     with store.exclusive(group) as engine:
-        with store.translate_errors():
+        with store.access.translate_errors():
             metadata = _cleared_metadata(store, engine, group)
         if metadata is not None:
-            store.transact(engine, [Change(log=group, meta=log_metadata_codec.encode(metadata))])
+            store.access.transact(
+                engine, [Change(log=group, meta=log_metadata_codec.encode(metadata))]
+            )
         return metadata is not None
 
 
@@ -199,7 +201,7 @@ def record_snapshot(
     the end of the log would still be corrupt, this raises and changes nothing.
     """
     with store.exclusive(group) as engine:
-        with store.translate_errors():
+        with store.access.translate_errors():
             metadata, last = (
                 replace(store.catalog.get(group), snapshot=snapshot),
                 snapshot.last_included,
@@ -216,9 +218,9 @@ def record_snapshot(
                 change = Change(log=group, delete_below=last.index + 1, segments=kept)
             state = replace(store.catalog.state(metadata), revision=metadata.revision + 1)
         meta = log_metadata_codec.encode(state.metadata(metadata.store, metadata.identity))
-        store.transact(engine, [replace(change, meta=meta)])
-        store.acknowledge(group, state.mark)
-        store.flush_watermark()
+        store.access.transact(engine, [replace(change, meta=meta)])
+        store.marks.acknowledge(group, state.mark)
+        store.marks.flush()
 
 
 def reset_log(store: EngineStore, group: bytes) -> HardState | None:
@@ -236,7 +238,7 @@ def reset_log(store: EngineStore, group: bytes) -> HardState | None:
         meta = log_metadata_codec.encode(metadata) if metadata is not None else b""
         _replace_log(store, engine, Change(log=group, drop=True, meta=meta), next_store_metadata)
         # The mark goes last. After a crash, a corrupt log without its mark would appear complete.
-        store.remove_mark(group)
+        store.marks.remove(group)
         return metadata.hard_state if metadata is not None else None
 
 
@@ -281,11 +283,11 @@ def start_new_cluster(
         meta = log_metadata_codec.encode(state.metadata(store_id, identity))
         if replaces_log:
             # The mark may lie beyond the snapshot. After a crash, the new log would then seem corrupt.
-            store.acknowledge(group, Mark(previous, metadata.revision))
-            store.flush_watermark()
+            store.marks.acknowledge(group, Mark(previous, metadata.revision))
+            store.marks.flush()
         _replace_log(store, engine, replace(plan.change, meta=meta), next_store_metadata)
-        store.acknowledge(group, state.mark)
-        store.flush_watermark()
+        store.marks.acknowledge(group, state.mark)
+        store.marks.flush()
 
 
 def change_key(store: EngineStore, engine: EncryptedEngine) -> None:
@@ -295,8 +297,8 @@ def change_key(store: EngineStore, engine: EncryptedEngine) -> None:
     """
 
     def record_keys(*key_ids: str) -> None:
-        store.metadata = replace(store.metadata, key_ids=key_ids)
-        store.transact(
+        store.access.metadata = replace(store.metadata, key_ids=key_ids)
+        store.access.transact(
             engine, [Change(log=STORE_KEY, meta=store_metadata_codec.encode(store.metadata))]
         )
 
@@ -304,7 +306,7 @@ def change_key(store: EngineStore, engine: EncryptedEngine) -> None:
     if previous := [each for each in store.metadata.key_ids if each != new]:
         record_keys(new, *previous)
         for change in engine.rewrites():
-            store.transact(engine, [change])
+            store.access.transact(engine, [change])
         record_keys(new)
 
 
@@ -327,5 +329,5 @@ def _replace_log(
     changes = [change]
     if metadata != store.metadata:
         changes.append(Change(log=STORE_KEY, meta=store_metadata_codec.encode(metadata)))
-    store.transact(engine, changes)
-    store.metadata = metadata
+    store.access.transact(engine, changes)
+    store.access.metadata = metadata

@@ -18,7 +18,7 @@ from typing import Any
 from mosaik.admin.move import StoreMove
 from mosaik.errors import StorageError, StorageFull
 from mosaik.storage import list_backends
-from mosaik.storage.framework.store import EngineStore
+from mosaik.storage.framework.access import EngineAccess
 from mosaik.transport.identity import KEY_NAME, read_key_file
 
 
@@ -38,7 +38,7 @@ def attempt(node: Path, source: str, target: str, fault: str, step: int) -> bool
 
     full = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     steps: list[tuple[object, str, Exception]] = [
-        (EngineStore, "transact", StorageFull("the disk is full")),
+        (EngineAccess, "transact", StorageFull("the disk is full")),
         (Path, "touch", full),
         *((os, name, full) for name in ("replace", "rename", "unlink", "rmdir")),
     ]

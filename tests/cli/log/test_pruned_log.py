@@ -25,7 +25,6 @@ from mosaik.storage.backup import format as backup
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import LogHeader, read_header
-from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.offline import open_offline
 from mosaik.testing import read_log
 from tests.admin.logs import HEADER, run_inline
@@ -339,7 +338,7 @@ def test_rebind_moves_snapshot_and_survives_interruption(
 
     before = node.check()
     with monkeypatch.context() as patch:
-        patch.setattr(EngineStore, "move_log", interrupt)
+        patch.setattr("mosaik.admin.rebind.move_log", interrupt)
         with pytest.raises(KeyboardInterrupt):
             rebind_store("sqlite", node.directory, rebound(node), Counter())
     assert node.check() == before

@@ -128,7 +128,7 @@ def test_plan_refuses_to_discard_longer_log_awaiting_repair(
     before = contents(long, 2)[1]
     corrupt_entries(tmp_path / "2.db", 8)
     with closing(open_storage(long, peer=me.peer)) as store:
-        assert store.shared.mark_faulty(me, 8)
+        assert store.shared.repairs.mark_faulty(me, 8)
         log = store.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
     for _ in range(2):  # planning changes nothing
@@ -151,7 +151,7 @@ def test_repair_restores_faulty_log_within_one_segment(tmp_path: Path) -> None:
     corrupt_entries(tmp_path / "2.db", 8, 15)
     me = identity(peer=replica(2).peer)
     with closing(open_storage(urls[1], peer=me.peer)) as store:
-        assert store.shared.mark_faulty(me, 8)
+        assert store.shared.repairs.mark_faulty(me, 8)
         log = store.log(me)
         log.write(WriteBatch(hard_state=msgspec.structs.replace(log.hard_state, term=5)))
     assert main(["recover", "repair", *urls]) == 0
@@ -223,7 +223,7 @@ def test_salvage_stops_at_entry_awaiting_repair(
     url = survivor(tmp_path, 1, count=500)
     corrupt_entries(tmp_path / "1.db", 480)
     with closing(open_storage(url, peer=replica(1).peer)) as store:
-        assert store.shared.mark_faulty(identity(peer=replica(1).peer), 480)
+        assert store.shared.repairs.mark_faulty(identity(peer=replica(1).peer), 480)
     assert main(["log", "backup", "--salvage", url, str(tmp_path / "kept.backup")]) == 0
     output = capsys.readouterr().err
     assert "waits for a leader to supply it" in output

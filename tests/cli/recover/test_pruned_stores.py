@@ -126,7 +126,7 @@ def test_repair_covers_pruned_entry_of_replica_that_gave_up(
         me, before = log.identity, [*log.get_range(71, LAST)]
     corrupt_entries(node.directory, *corrupt)
     with closing(open_storage(node.url, peer=node.peer)) as store:
-        assert store.shared.mark_faulty(me, 65)
+        assert store.shared.repairs.mark_faulty(me, 65)
         log = store.log(me)
         # Entry 2 stands for an older configuration that the other store's snapshot no longer has.
         log.write(WriteBatch(hard_state=hard(log, term=5, configs=(1, 2))))

@@ -17,6 +17,7 @@ from mosaik.errors import (
 )
 from mosaik.machines import Counter
 from mosaik.replica import lifecycle
+from mosaik.storage.framework.access import EngineAccess
 from mosaik.storage.framework.store import EngineStore
 from tests.replica.log.rollbacks import (
     Image,
@@ -183,7 +184,7 @@ async def test_restart_on_the_rolled_back_store_is_refused(
 ) -> None:
     """The watermark lags. It must catch up at the failure, or else at the reopening."""
     if has_reopened:
-        monkeypatch.setattr(EngineStore, "is_remote", False)
+        monkeypatch.setattr(EngineAccess, "is_remote", False)
     else:
         monkeypatch.setattr(lifecycle, "_PERMANENT_ERRORS", (StorageLocked,))
     monkeypatch.setattr("mosaik.replica.log.repair_fetch.MAX_WAIT", 0.0)

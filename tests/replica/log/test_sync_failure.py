@@ -92,7 +92,7 @@ def fail_write(store: Holed, error: Exception, *, is_visible: bool = True) -> No
 
 def is_untrusted(store: Holed) -> bool:
     with closing(open_storage(store, peer=PEER)) as handle:
-        return handle.shared.sync_failure.is_untrusted
+        return handle.shared.access.sync_failure.is_untrusted
 
 
 def chained(error: Exception, link: str, earlier: Exception) -> Exception:
@@ -177,7 +177,7 @@ def test_power_loss_keeps_term_and_vote_and_makes_lost_entries_suspect(tmp_path:
         with closing(open_storage(store, peer=PEER)) as handle:
             log = handle.log(identity())
             assert (log.hard_state, log.last_id.index, log.suspect) == (voted, 2, IndexRange(3, 7))
-            assert handle.shared.sync_failure.is_untrusted
+            assert handle.shared.access.sync_failure.is_untrusted
 
 
 async def increment(group: AnyGroup) -> int:

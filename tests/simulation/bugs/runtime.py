@@ -176,7 +176,7 @@ def commit_hint_is_written_only_once(patch: pytest.MonkeyPatch) -> None:
     """A restarted member answers from the state with which it first caught up."""
 
     def remember(opened: OpenedLog, hint: CommitHint) -> None:
-        if not opened.store.commit_hint(opened.identity.group).entry.index:
+        if not opened.store.marks.commit_hint(opened.identity.group).entry.index:
             original(opened, hint)
 
     original = OpenedLog.remember

@@ -14,8 +14,7 @@ from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.run import Run, decode_run
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change
-from mosaik.storage.framework import catalog, crash_recovery
-from mosaik.storage.framework import store as store_module
+from mosaik.storage.framework import catalog, crash_recovery, open_logs
 from mosaik.storage.framework.format import segments
 from mosaik.storage.framework.format.metadata import LogMetadata, log_metadata_codec
 from mosaik.storage.framework.state import LogSlot, LogState
@@ -81,7 +80,7 @@ def wiped_store_reuses_its_id(patch: pytest.MonkeyPatch) -> None:
         hard_state = HardState(store=identity.peer[:16])
         return LogMetadata(store=store, identity=identity, hard_state=hard_state)
 
-    patch.setattr(store_module, "new_log_metadata", new_log_metadata)
+    patch.setattr(open_logs, "new_log_metadata", new_log_metadata)
 
 
 @bug(
@@ -159,10 +158,10 @@ def corrupt_tail_erases_vote(patch: pytest.MonkeyPatch) -> None:
 def corrupt_tail_is_truncated_on_open(patch: pytest.MonkeyPatch) -> None:
     """The next open then sees a shorter log that appears intact."""
 
-    def open_log(store: Any, engine: SimEngine, identity: LogIdentity) -> LogSlot:
-        slot: LogSlot = original(store, engine, identity)
+    def open_log(logs: Any, engine: SimEngine, identity: LogIdentity) -> LogSlot:
+        slot: LogSlot = original(logs, engine, identity)
         if slot.state.suspect is not None:
-            metadata = store.catalog.get(identity.group)
+            metadata = logs._catalog.get(identity.group)
             meta = log_metadata_codec.encode(
                 msgspec.structs.replace(metadata, suspect=0, faulty_index=0)
             )
@@ -170,9 +169,9 @@ def corrupt_tail_is_truncated_on_open(patch: pytest.MonkeyPatch) -> None:
             engine.commit([Change(log=identity.group, delete_from=end + 1, meta=meta)])
         return slot
 
-    target: Any = store_module.EngineStore
-    original = target._open
-    patch.setattr(target, "_open", open_log)
+    target: Any = open_logs.OpenLogs
+    original = target._load
+    patch.setattr(target, "_load", open_log)
 
 
 @bug(

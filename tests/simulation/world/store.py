@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from mosaik.errors import CorruptEntry, MosaikError, StorageError
@@ -48,6 +49,9 @@ class SimStore(EngineStore):
         self._node: Final = node
         self._sim_engine = engine
         self._sim_watermark = watermark
+        logs, repairs = self.open_logs, self.repairs
+        logs.discard_covered = partial(self._discard_covered, logs.discard_covered)
+        repairs.first_corrupt = partial(self._first_corrupt, repairs.first_corrupt)
         self._descriptor: Final = watermark._descriptor  # pyright: ignore[reportPrivateUsage]  # syncs are tracked by descriptor
         context.synced_files.pop(
             self._descriptor, None
@@ -102,10 +106,10 @@ class SimStore(EngineStore):
                 "which is not durable or not intact",
             )
 
-    def _discard_covered(self, engine: Engine, group: bytes) -> bool:
+    def _discard_covered(self, discard: Callable[..., bool], engine: Engine, group: bytes) -> bool:
         commits = self.disk.data.commits
         try:
-            return super()._discard_covered(engine, group)
+            return discard(engine, group)
         finally:
             model = self.disk.contents
             if self.disk.data.commits > commits and model is not None:
@@ -113,9 +117,9 @@ class SimStore(EngineStore):
                 self._context.ledger.counts["prunes of corrupt logs"] += 1
                 model.discard_covered()
 
-    def first_corrupt(self, identity: LogIdentity, index: int) -> int:
+    def _first_corrupt(self, find: Callable[..., int], identity: LogIdentity, index: int) -> int:
         self._require(self.disk.corrupted_since_wipe, f"starts to repair an intact log at {index}")
-        return super().first_corrupt(identity, index)
+        return find(identity, index)
 
     def delete_log(self, slot: LogSlot) -> None:
         commits = self.disk.data.commits

@@ -262,7 +262,7 @@ def test_corrupt_entry_is_reported_and_can_be_repaired(lost: bool, tmp_path: Pat
         with pytest.raises(CorruptEntry) as caught:
             log.get_range(1, 9)
         assert caught.value.index == 4
-        assert handle.shared.repair(identity(), entries(9)[3:6])
+        assert handle.shared.repairs.repair(identity(), entries(9)[3:6])
         assert log.get_range(1, 9) == entries(9)
 
 

@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -22,8 +23,10 @@ from mosaik.machines import Counter
 from mosaik.storage import Batch, Store, open_storage
 from mosaik.storage.adapter.engine import ConditionalStorageEngine as Engine
 from mosaik.storage.adapter.engine import RemoteStorageEngine, StorageEngine
+from mosaik.storage.framework.access import EngineAccess
+from mosaik.storage.framework.open_logs import OpenLogs
 from mosaik.storage.framework.store import EngineStore
-from tests.planting import Change, edits, replaces, skips
+from tests.planting import Change, replaces, skips, wraps
 from tests.storage.adapter.conditional_stores import Conditional
 from tests.storage.support import OTHER, PEER, entries, identity
 from tests.support.members import Members
@@ -219,11 +222,26 @@ def test_server_that_lost_entries_is_not_fenced_so_the_complete_one_can_return(
     shutil.copy(client.file, tmp_path / "primary")
     shutil.copy(tmp_path / "standby", client.file)
     with opened(client, tmp_path) as store:
-        store.shared.resume_log(previous.slot)
+        store.shared.open_logs.resume(previous.slot)
         store.shared.fence(store.log(identity()))
     shutil.copy(tmp_path / "primary", client.file)
     with opened(client, tmp_path) as store:
         assert store.log(identity()).last_id.index == 5
+
+
+def as_if_fenced(load):
+    def wrong(*arguments):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(EngineAccess, "needs_fence", False)
+            return load(*arguments)
+
+    return wrong
+
+
+def as_if_intact(fence):
+    return lambda store, log=None: fence(
+        store, log and SimpleNamespace(suspect=None, slot=log.slot)
+    )
 
 
 @pytest.mark.parametrize(
@@ -246,11 +264,11 @@ def test_server_that_lost_entries_is_not_fenced_so_the_complete_one_can_return(
         (test_batch_that_the_driver_repeats_has_an_unknown_outcome, skips(Engine.check)),
         (
             test_delayed_write_between_reopen_and_fence_only_costs_another_open,
-            edits(EngineStore._open, "self._needs_fence", "False"),
+            wraps(OpenLogs._load, as_if_fenced),
         ),
         (
             test_server_that_lost_entries_is_not_fenced_so_the_complete_one_can_return,
-            edits(EngineStore.fence, "log.suspect is not None", "False"),
+            wraps(EngineStore.fence, as_if_intact),
         ),
     ],
 )

@@ -17,8 +17,8 @@ from mosaik._system.paths import to_url_path
 from mosaik.cli import main
 from mosaik.machines import Counter
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.framework.access import EngineAccess
 from mosaik.storage.framework.format.watermark import Watermark
-from mosaik.storage.framework.store import EngineStore
 from tests.platforms import needs_posix
 from tests.storage.durability import restarts
 from tests.storage.durability.restarts import KEY, OTHER_KEY, quick
@@ -179,7 +179,7 @@ STEPS: Final = [
     (Manifest, "remove_name"),
     (Manifest, "set_configured"),
     (Watermark, "remove"),
-    (EngineStore, "transact"),
+    (EngineAccess, "transact"),
     (Path, "unlink"),
 ]
 

@@ -52,7 +52,7 @@ class StoredLog:
         for index in reversed(corrupt):
             self.flip(index, byte)
         store = self.open()
-        assert store.mark_faulty(identity(), corrupt[0])
+        assert store.repairs.mark_faulty(identity(), corrupt[0])
         log = store.log(identity())
         assert log.suspect == IndexRange(corrupt[0], COUNT)
         log.write(WriteBatch(hard_state=hard(log, term=7)))
@@ -60,4 +60,4 @@ class StoredLog:
 
 
 def stored_entries(store: EngineStore, first: int) -> list[Entry[Any]]:
-    return store.read_for_repair(identity(), first, 1 << 20)
+    return store.repairs.read_for_repair(identity(), first, 1 << 20)

@@ -74,12 +74,12 @@ def no_timed_flush(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def discard(store: EngineStore, _: int) -> None:
-    assert store.discard_covered(identity())
-    assert not store.discard_covered(identity())
+    assert store.repairs.discard_covered(identity())
+    assert not store.repairs.discard_covered(identity())
 
 
 def mark_faulty(store: EngineStore, corrupt: int) -> None:
-    assert store.mark_faulty(identity(), corrupt)
+    assert store.repairs.mark_faulty(identity(), corrupt)
 
 
 @pytest.mark.slow_variants
@@ -121,7 +121,7 @@ def test_discard_covered_reveals_entries_behind_corrupt_pruned_one(tmp_path: Pat
     stored = SnapshottedLog(tmp_path, 5, 7)
     store = stored.open()
     store.log(identity()).prune_prefix(7)
-    assert not store.discard_covered(identity())
+    assert not store.repairs.discard_covered(identity())
     store.close()
     stored.flip(6, LENGTH)
     store = stored.open()
@@ -144,7 +144,7 @@ def test_discard_covered_keeps_reporting_corruption_after_snapshot(
     with pytest.raises(CorruptEntry) as raised:
         store.log(identity()).get_range(0, 99)
     assert raised.value.index == 8
-    assert store.repair(identity(), stored.run[7:])
+    assert store.repairs.repair(identity(), stored.run[7:])
     stored.assert_pruned_and_intact(store)
 
 
@@ -172,14 +172,14 @@ def test_discard_covered_does_not_hide_lost_vote(tmp_path: Path) -> None:
     stored.disk.cache = before
     store = stored.open()
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
-        store.discard_covered(identity())
+        store.repairs.discard_covered(identity())
     store.close()
 
 
 def test_discard_covered_without_snapshot_changes_nothing(tmp_path: Path) -> None:
     stored = StoredLog(tmp_path)
     store = stored.open()
-    assert not store.discard_covered(identity())
+    assert not store.repairs.discard_covered(identity())
     assert store.log(identity()).get_range(0, 99) == stored.run
     store.close()
 
@@ -210,7 +210,7 @@ def test_mark_faulty_after_snapshot_stops_at_snapshot_and_uses_its_configuration
     for index in (6, 7, 8):
         stored.flip(index)
     store = stored.open()
-    assert store.mark_faulty(identity(), 8)
+    assert store.repairs.mark_faulty(identity(), 8)
     log = store.log(identity())
     assert (log.last_id, log.suspect) == (stored.included, IndexRange(8, COUNT))
     log.append(stored.run[7:])
@@ -249,7 +249,7 @@ def test_read_for_repair_returns_nothing_from_pruned_index(tmp_path: Path) -> No
     stored = SnapshottedLog(tmp_path, 5, 7)
     store = stored.open()
     store.log(identity()).prune_prefix(7)
-    found = [store.read_for_repair(identity(), first, 1 << 20) for first in (1, 7, 8)]
+    found = [store.repairs.read_for_repair(identity(), first, 1 << 20) for first in (1, 7, 8)]
     assert found == [[], [], stored.run[7:]]
     store.close()
 
@@ -471,7 +471,7 @@ def test_install_within_segment_with_corrupt_head_keeps_suspect_range(tmp_path: 
     stored = StoredLog(tmp_path, 4)
     stored.flip(9, -1)
     store = stored.open()
-    assert store.mark_faulty(identity(), 9)
+    assert store.repairs.mark_faulty(identity(), 9)
     log = store.log(identity())
     log.write(install_at(end_of(stored.run[:10])))
     store.close()

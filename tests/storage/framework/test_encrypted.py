@@ -82,8 +82,8 @@ def test_forged_segment_is_corrupt_and_is_repaired(tmp_path: Path, forgery: str)
     with open_with(disk, tmp_path, KEY) as store:
         with pytest.raises(CorruptEntry):
             store.log(ONE).get(15)
-        assert store.first_corrupt(ONE, 15) == 11
-        assert store.repair(ONE, ENTRIES[10:])
+        assert store.repairs.first_corrupt(ONE, 15) == 11
+        assert store.repairs.repair(ONE, ENTRIES[10:])
         assert list(store.log(ONE).get_range(1, 30)) == ENTRIES
 
 
@@ -162,7 +162,7 @@ def test_key_change_leaves_corrupt_segment_corrupt(tmp_path: Path) -> None:
     disk.cache[ONE.group, 11] = corrupt = flipped(disk.cache[ONE.group, 11])
     with open_with(disk, tmp_path, NEW_KEY, KEY) as store:
         assert disk.cache[ONE.group, 11] == corrupt
-        assert store.repair(ONE, ENTRIES[10:])
+        assert store.repairs.repair(ONE, ENTRIES[10:])
 
 
 def test_offline_tool_does_not_continue_an_interrupted_key_change(tmp_path: Path) -> None:

@@ -101,7 +101,7 @@ def test_mark_faulty_on_pruned_entry_changes_nothing(tmp_path: Path) -> None:
     with pytest.raises(CorruptEntry):
         log.get(3)
     log.prune_prefix(5)
-    assert store.mark_faulty(identity(), 3), "the log opens without that entry"
+    assert store.repairs.mark_faulty(identity(), 3), "the log opens without that entry"
     assert (log.available(), log.suspect) == (IndexRange(5, COUNT), None)
     store.close()
 
@@ -114,9 +114,9 @@ def test_clear_faulty_succeeds_once_all_entries_are_readable(
     stored.mark_faulty(5, 11).close()
     store = stored.open()
     assert not clear_faulty(store, LOG)
-    assert store.repair(identity(), stored.run[4:5])
+    assert store.repairs.repair(identity(), stored.run[4:5])
     assert not clear_faulty(store, LOG), "another entry is still corrupt"
-    assert store.repair(identity(), stored.run[10:])
+    assert store.repairs.repair(identity(), stored.run[10:])
     assert clear_faulty(store, LOG)
     assert not clear_faulty(store, LOG), "it is cleared already"
     log = store.log(identity())
@@ -133,7 +133,7 @@ def test_lost_last_entry_stays_suspect_after_clear_faulty(tmp_path: Path) -> Non
     del stored.disk.cache[LOG, COUNT]
     stored.mark_faulty(5).close()
     store = stored.open()
-    assert store.repair(identity(), stored.run[4:5])
+    assert store.repairs.repair(identity(), stored.run[4:5])
     assert clear_faulty(store, LOG)
     log = store.log(identity())
     assert log.get_range(0, 99) == stored.run[:-1]
@@ -145,11 +145,11 @@ def test_clear_faulty_fails_while_acknowledged_end_is_missing(tmp_path: Path) ->
     stored = StoredLog(tmp_path)
     del stored.disk.cache[LOG, COUNT]
     store = stored.open()
-    assert store.mark_faulty(identity(), COUNT)
+    assert store.repairs.mark_faulty(identity(), COUNT)
     abandon(store)  # Nothing was written to the log since.
     store = stored.open()
     assert not clear_faulty(store, LOG)
-    assert store.repair(identity(), stored.run[-1:])
+    assert store.repairs.repair(identity(), stored.run[-1:])
     assert clear_faulty(store, LOG)
     assert store.log(identity()).get_range(0, 99) == stored.run
     store.close()
@@ -162,7 +162,7 @@ def test_repair_refuses_entry_of_replaced_branch(tmp_path: Path) -> None:
     store.log(identity()).append(entries(1, end_of(stored.run[:4]), term=3, size=30))
     store.close()
     store = stored.open()
-    assert not store.repair(identity(), stored.run[5:6])
+    assert not store.repairs.repair(identity(), stored.run[5:6])
     assert not clear_faulty(store, LOG)
     assert store.log(identity()).suspect == IndexRange(6, COUNT)
     store.close()

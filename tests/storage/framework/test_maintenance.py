@@ -177,7 +177,7 @@ def test_scan_reports_tail_beyond_watermark_as_suspect(tmp_path: Path) -> None:
     log.append(RUN[:90])
     store.idle()  # The watermark is at entry 90.
     log.append(RUN[90:])
-    store._mark_poisoned(KeyboardInterrupt("killed"))
+    store.access.mark_poisoned(KeyboardInterrupt("killed"))
     corrupt_entry(disk, 97)
     (found,) = findings(disk, tmp_path)
     assert (found.first, found.last, found.suspect) == (97, 100, True)

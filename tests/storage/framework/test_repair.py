@@ -75,7 +75,7 @@ def test_entries_from_faulty_one_stay_suspect_until_overwritten(stored: StoredLo
     store = stored.open()
     with pytest.raises(CorruptEntry) as found:
         store.log(identity()).get_range(1, 9)
-    assert store.mark_faulty(identity(), found.value.index)
+    assert store.repairs.mark_faulty(identity(), found.value.index)
     log = store.log(identity())
     assert_faulty_from_5(log, stored)
     log.write(WriteBatch(hard_state=hard(log, term=3)))  # A vote does not change the range.
@@ -105,7 +105,7 @@ def test_mark_faulty_opens_log_with_missing_end(stored: StoredLog) -> None:
     store = stored.open()
     with pytest.raises(CorruptEntry) as found:
         store.log(identity())
-    assert store.mark_faulty(identity(), found.value.index)
+    assert store.repairs.mark_faulty(identity(), found.value.index)
     log = store.log(identity())
     for _ in range(3):
         assert log.suspect == IndexRange(8, 9)
@@ -121,7 +121,7 @@ def test_earlier_handle_sees_faulty_mark_and_later_vote(stored: StoredLog) -> No
     stored.flip(5)
     store = stored.open()
     earlier = store.log(identity())
-    assert store.mark_faulty(identity(), 5)
+    assert store.repairs.mark_faulty(identity(), 5)
     assert earlier.suspect == IndexRange(5, 9)
     one, other = (Replica(peer * 32, b"s" * 16, 0) for peer in (b"x", b"y"))
     log = store.log(identity())
@@ -153,7 +153,7 @@ def test_suspect_tail_survives_repair_of_earlier_entry(tmp_path: Path) -> None:
     store = open_disk(disk, tmp_path)
     with pytest.raises(CorruptEntry):
         store.log(identity())
-    assert store.repair(identity(), run[6:])
+    assert store.repairs.repair(identity(), run[6:])
     log = store.log(identity())
     assert (log.last_id, log.suspect) == (end_of(run[:8]), IndexRange(9, 9))
     store.close()
@@ -163,7 +163,7 @@ def test_mark_faulty_includes_adjacent_earlier_corrupt_entry(stored: StoredLog) 
     stored.flip(5)
     stored.flip(4)
     store = stored.open()
-    assert store.mark_faulty(identity(), 5)
+    assert store.repairs.mark_faulty(identity(), 5)
     log = store.log(identity())
     assert log.suspect == IndexRange(4, 9)
     store.close()
@@ -174,7 +174,7 @@ def test_mark_faulty_refuses_on_sole_voter(tmp_path: Path) -> None:
     stored.flip(5)
     before = dict(stored.disk.cache)
     store = stored.open()
-    assert not store.mark_faulty(identity(), 5)
+    assert not store.repairs.mark_faulty(identity(), 5)
     assert store.log(identity()).last_id == end_of(stored.run)
     store.close()
     assert {key: blob for key, blob in stored.disk.cache.items() if key[0] == LOG} == {
@@ -185,7 +185,7 @@ def test_mark_faulty_refuses_on_sole_voter(tmp_path: Path) -> None:
 def test_mark_faulty_refuses_if_no_configuration_is_readable(stored: StoredLog) -> None:
     stored.flip(1)
     store = stored.open()
-    assert not store.mark_faulty(identity(), 1)
+    assert not store.repairs.mark_faulty(identity(), 1)
     store.close()
 
 
@@ -201,7 +201,7 @@ def test_mark_faulty_assumes_unreadable_configuration_removed_a_voter(
     store.close()
     stored.flip(10)
     store = stored.open()
-    assert store.mark_faulty(identity(), 10) is (others > 1)
+    assert store.repairs.mark_faulty(identity(), 10) is (others > 1)
     store.close()
 
 
@@ -216,20 +216,20 @@ def test_mark_faulty_refuses_if_forced_cluster_configuration_is_unreadable(tmp_p
     store.close()
     stored.flip(10)
     store = stored.open()
-    assert not store.mark_faulty(identity(), 10)
+    assert not store.repairs.mark_faulty(identity(), 10)
     store.close()
 
 
 def test_mark_faulty_refuses_truncated_entry(stored: StoredLog) -> None:
     store = stored.open()
     store.log(identity()).truncate(6)
-    assert not store.mark_faulty(identity(), 7)
+    assert not store.repairs.mark_faulty(identity(), 7)
     store.close()
 
 
 def test_mark_faulty_refuses_readable_entry(stored: StoredLog) -> None:
     store = stored.open()
-    assert not store.mark_faulty(identity(), 5)
+    assert not store.repairs.mark_faulty(identity(), 5)
     store.close()
 
 
@@ -244,7 +244,7 @@ def test_mark_faulty_raises_if_vote_was_lost(stored: StoredLog) -> None:
     stored.flip(5)
     store = stored.open()
     with pytest.raises(CorruptEntry, match="lacks the last vote"):
-        store.mark_faulty(identity(), 5)
+        store.repairs.mark_faulty(identity(), 5)
     assert stored.disk.cache[LOG, -1] == before
     store.close()
 
@@ -256,7 +256,7 @@ def test_mark_faulty_raises_if_vote_was_lost(stored: StoredLog) -> None:
 def test_repair_restores_corrupt_entry(stored: StoredLog, index: int) -> None:
     stored.flip(index)
     store = stored.open()
-    assert store.repair(identity(), stored.run[index - 1 :])
+    assert store.repairs.repair(identity(), stored.run[index - 1 :])
     log = store.log(identity())
     assert log.suspect is None
     assert log.get_range(0, 99) == stored.run
@@ -269,8 +269,8 @@ def test_repair_restores_corrupt_entry(stored: StoredLog, index: int) -> None:
 def test_repair_restores_lost_segments_only_together(stored: StoredLog) -> None:
     del stored.disk.cache[LOG, 5], stored.disk.cache[LOG, 6]
     store = stored.open()
-    assert not store.repair(identity(), stored.run[4:5]), "too few"
-    assert store.repair(identity(), stored.run[4:6])
+    assert not store.repairs.repair(identity(), stored.run[4:5]), "too few"
+    assert store.repairs.repair(identity(), stored.run[4:6])
     assert store.log(identity()).get_range(0, 99) == stored.run
     store.close()
 
@@ -283,8 +283,8 @@ def test_repair_restores_adjacent_corrupt_entries_only_together(
     for index in range(first, last + 1):
         stored.flip(index)
     store = stored.open()
-    assert not store.repair(identity(), stored.run[first - 1 : last - 1]), "too few"
-    assert store.repair(identity(), stored.run[first - 1 :])
+    assert not store.repairs.repair(identity(), stored.run[first - 1 : last - 1]), "too few"
+    assert store.repairs.repair(identity(), stored.run[first - 1 :])
     assert store.log(identity()).get_range(0, 99) == stored.run
     store.close()
     store = stored.open()
@@ -299,7 +299,7 @@ def test_first_corrupt_finds_start_of_corrupt_run(
     for index in (4, 5, 6, 7):
         stored.flip(index)
     store = stored.open()
-    assert store.first_corrupt(identity(), failed_at) == begins
+    assert store.repairs.first_corrupt(identity(), failed_at) == begins
     store.close()
 
 
@@ -317,7 +317,7 @@ def test_corruption_of_pruned_entry_is_ignored(tmp_path: Path) -> None:
     disk.cache[LOG, 3] = bytes(blob)
     store = open_disk(disk, tmp_path)
     assert store.log(identity()).get_range(0, 99) == run[5:]
-    assert store.first_corrupt(identity(), 3) == 6
+    assert store.repairs.first_corrupt(identity(), 3) == 6
     store.close()
 
 
@@ -328,8 +328,8 @@ def test_read_for_repair_returns_readable_entries_of_corrupt_log(stored: StoredL
     with pytest.raises(CorruptEntry):
         store.log(identity())
     for first, expected in ((3, stored.run[2:6]), (7, []), (8, [stored.run[7]]), (9, [])):
-        assert store.read_for_repair(identity(), first, 1 << 20) == expected
-    assert store.read_for_repair(identity(), 1, 1) == stored.run[:1]
+        assert store.repairs.read_for_repair(identity(), first, 1 << 20) == expected
+    assert store.repairs.read_for_repair(identity(), 1, 1) == stored.run[:1]
     store.close()
 
 
@@ -345,7 +345,7 @@ def test_repair_needs_no_copy_of_valid_start_of_segment(tmp_path: Path) -> None:
     blob[-1] ^= 1
     disk.cache[LOG, 3] = bytes(blob)
     store = open_disk(disk, tmp_path)
-    assert store.repair(identity(), run[3:])
+    assert store.repairs.repair(identity(), run[3:])
     assert store.log(identity()).get_range(0, 99) == run
     store.close()
 
@@ -366,12 +366,12 @@ def test_splice_refuses_last_entry_beyond_watermark(stored: StoredLog, acknowled
 def test_inspection_reports_faulty_entry(stored: StoredLog) -> None:
     stored.flip(5)
     store = stored.open()
-    assert store.mark_faulty(identity(), 5)
+    assert store.repairs.mark_faulty(identity(), 5)
     store.close()
     store = stored.open()
     assert "entry 5 was corrupt" in inspect_log(store, LOG).loss
     # An engine's saved copy must be kept while the store is incomplete.
-    assert not is_complete(store._require_usable(), store._watermark, url="")
+    assert not is_complete(store.access.require_usable(), store._watermark, url="")
     store.close()
 
 
@@ -385,8 +385,8 @@ def test_repair_refuses_entries_of_another_branch(stored: StoredLog, index: int)
     stored.flip(index)
     before = dict(stored.disk.cache)
     store = stored.open()
-    assert not store.repair(identity(), others(stored.run, index))
-    assert not store.repair(identity(), [])
+    assert not store.repairs.repair(identity(), others(stored.run, index))
+    assert not store.repairs.repair(identity(), [])
     store.close()
     assert stored.disk.cache[LOG, index] == before[LOG, index]
 
@@ -417,10 +417,12 @@ def test_repair_needs_no_copy_of_valid_rest_of_segment(tmp_path: Path, corrupt: 
         blob[HEAD_SIZE + sum(len(entry.sealed) for entry in run[:index]) - 1] ^= 1
     disk.cache[LOG, 1] = bytes(blob)
     store = open_disk(disk, tmp_path)
-    assert not store.repair(identity(), others(run, 4)[:2])
-    assert store.repair(identity(), run[3:5])
-    assert store.read_for_repair(identity(), 1, 1 << 20) == run[: 9 if corrupt == [4] else 7]
-    assert store.repair(identity(), run[3:8])
+    assert not store.repairs.repair(identity(), others(run, 4)[:2])
+    assert store.repairs.repair(identity(), run[3:5])
+    assert (
+        store.repairs.read_for_repair(identity(), 1, 1 << 20) == run[: 9 if corrupt == [4] else 7]
+    )
+    assert store.repairs.repair(identity(), run[3:8])
     assert store.log(identity()).get_range(0, 99) == run
     store.close()
 
@@ -439,6 +441,6 @@ def test_repair_beyond_watermark_is_proved_by_next_valid_entry(tmp_path: Path) -
         blob[-1] ^= 1
         disk.cache[LOG, index] = bytes(blob)
     store = open_disk(disk, tmp_path)
-    assert store.repair(identity(), run[3:5])
+    assert store.repairs.repair(identity(), run[3:5])
     assert store.log(identity()).get_range(0, 99) == run
     store.close()

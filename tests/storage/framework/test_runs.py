@@ -239,14 +239,14 @@ def test_store_names_one_corrupt_entry_of_a_run_and_repairs_it(tmp_path: Path) -
         log = store.log(identity())
         with pytest.raises(CorruptEntry) as caught:
             store.verify(log)
-        assert caught.value.index == store.first_corrupt(identity(), 4) == 4
+        assert caught.value.index == store.repairs.first_corrupt(identity(), 4) == 4
         assert [
             (each.first, each.last)
             for each in scan_entries(log, log.last_id.index, log.last_id.index, None)
         ] == [(4, 4)]
-        assert store.read_for_repair(identity(), 1, ALL) == ENTRIES[:3]
-        assert store.read_for_repair(identity(), 5, ALL) == ENTRIES[4:] + LATER
-        assert store.repair(identity(), ENTRIES[3:4])
+        assert store.repairs.read_for_repair(identity(), 1, ALL) == ENTRIES[:3]
+        assert store.repairs.read_for_repair(identity(), 5, ALL) == ENTRIES[4:] + LATER
+        assert store.repairs.repair(identity(), ENTRIES[3:4])
         assert log.get_range(0, 99) == ENTRIES + LATER
 
 

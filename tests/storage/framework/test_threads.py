@@ -67,7 +67,7 @@ def test_concurrent_reader_sees_whole_batch() -> None:
 def test_planted_bug_without_lock_is_caught() -> None:
     # Planted bug: callers do not wait for each other.
     def unlocked(store: Any) -> None:
-        store._lock = nullcontext()
+        store.access.lock = nullcontext()
 
     with pytest.raises(AssertionError):
         assert_reader_sees_whole_batch(unlocked)

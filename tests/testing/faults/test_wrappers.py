@@ -27,8 +27,8 @@ from mosaik.groups import Consistency
 from mosaik.machines import Counter
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change, Engine, GroupLog, Writer, open_storage
+from mosaik.storage.framework.access import EngineAccess
 from mosaik.storage.framework.pool import Store
-from mosaik.storage.framework.store import EngineStore
 from mosaik.testing import NodeDisk
 from mosaik.testing.storage import (
     BackendUnderTest,
@@ -184,10 +184,10 @@ def test_wrapped_store_passes_functional_rules(rule: Rule) -> None:
 
 def fail_commit(monkeypatch: pytest.MonkeyPatch, faults: dict[str, tuple[str, int]]) -> None:
     """Fail one commit of each store. `faults` has the fault and the commit's number, by file name."""
-    transact, counts = EngineStore.transact, dict.fromkeys(faults, 0)
+    transact, counts = EngineAccess.transact, dict.fromkeys(faults, 0)
 
-    def failing(store: EngineStore, engine: Engine, changes: list[Change]) -> None:
-        name = store.url.rpartition("/")[2]
+    def failing(access: EngineAccess, engine: Engine, changes: list[Change]) -> None:
+        name = access.url.rpartition("/")[2]
         fault, number = faults[name]
         counts[name] += 1
 
@@ -198,9 +198,9 @@ def fail_commit(monkeypatch: pytest.MonkeyPatch, faults: dict[str, tuple[str, in
                 engine.commit(changes)
             raise OSError(errno.EIO, f"the {fault} failed")
 
-        transact(store, Mock(commit=commit) if counts[name] == number else engine, changes)
+        transact(access, Mock(commit=commit) if counts[name] == number else engine, changes)
 
-    monkeypatch.setattr(EngineStore, "transact", failing)
+    monkeypatch.setattr(EngineAccess, "transact", failing)
 
 
 @pytest.mark.slow

@@ -1,17 +1,11 @@
 """The checks of a client's commands, before the member proposes them."""
 
-from mosaik.errors import (
-    PermissionDenied,
-)
+from mosaik.errors import PermissionDenied
 from mosaik.primitives.access import Caller
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.session_header import has_reserved, plain_command_of, stamp
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.services.server.admission import (
-    PRIVILEGED,
-    authorize,
-    has_privileged,
-)
+from mosaik.services.server.admission import PRIVILEGED, authorize, has_privileged
 
 
 class CommandChecker:

@@ -5,9 +5,7 @@ from functools import partial
 from itertools import repeat
 from typing import Final
 
-from mosaik.errors import (
-    MosaikError,
-)
+from mosaik.errors import MosaikError
 from mosaik.primitives.access import Caller
 from mosaik.protocol.clients.wire import (
     Kind,
@@ -17,9 +15,7 @@ from mosaik.protocol.clients.wire import (
     parts_codec,
 )
 from mosaik.replica.apply.watchers import Part
-from mosaik.services.server.admission import (
-    authorize,
-)
+from mosaik.services.server.admission import authorize
 from mosaik.services.server.calls.outbox import MAX_BACKLOG, Outbox
 from mosaik.services.server.calls.served import ServedGroup
 from mosaik.services.server.calls.steps import Steps

@@ -17,20 +17,12 @@ from itertools import repeat
 from math import inf
 from typing import Any, Final
 
-from mosaik.errors import (
-    PermissionDenied,
-)
+from mosaik.errors import PermissionDenied
 from mosaik.primitives.access import Caller
-from mosaik.protocol.clients.wire import (
-    Outcome,
-    Requests,
-)
+from mosaik.protocol.clients.wire import Outcome, Requests
 from mosaik.replica.requests.scheduler import WaitingQuery, scheduler_of
 from mosaik.replica.turns import FAST
-from mosaik.services.server.admission import (
-    authorize,
-    report_if_denied,
-)
+from mosaik.services.server.admission import authorize, report_if_denied
 from mosaik.services.server.calls.outbox import Outbox
 from mosaik.services.server.calls.served import ServedGroup
 from mosaik.services.server.calls.steps import STEP_CALLS, Steps

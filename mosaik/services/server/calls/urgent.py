@@ -5,26 +5,16 @@ from functools import partial
 from itertools import count, repeat
 from typing import Any, Final
 
-from mosaik.errors import (
-    ProtocolViolation,
-)
+from mosaik.errors import ProtocolViolation
 from mosaik.protocol.clients.outcome_codec import OutcomeCodec
-from mosaik.protocol.clients.wire import (
-    MAX_URGENT,
-    MAX_URGENT_BYTES,
-    Outcome,
-    Reply,
-)
+from mosaik.protocol.clients.wire import MAX_URGENT, MAX_URGENT_BYTES, Outcome, Reply
 from mosaik.replica.requests.request import RENEWALS, Outcomes
 from mosaik.services.server.admission import report_if_denied
 from mosaik.services.server.calls.checker import CommandChecker
 from mosaik.services.server.calls.commands import is_error_result
 from mosaik.services.server.calls.outbox import MAX_BACKLOG, Outbox, reason_of
 from mosaik.services.server.calls.served import ServedGroup
-from mosaik.state_machine.values.result_codec import (
-    NO_ERROR,
-    NO_RESULT,
-)
+from mosaik.state_machine.values.result_codec import NO_ERROR, NO_RESULT
 from mosaik.transport.contract import Link
 
 # Python 3.11 is slow to look up the member of an enum.

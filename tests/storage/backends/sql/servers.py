@@ -360,7 +360,7 @@ def find_or_skip(kind: Kind) -> tuple[str, PrivateServer | None]:
 
 def as_engine_store(store: Any) -> Any:
     """Return the engine of an open store."""
-    return store.shared._engine
+    return store.shared.access.engine
 
 
 class ServerUnderTest(BackendUnderTest):

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from mosaik.primitives.hard_state import HardState
 from mosaik.storage import Change
 from mosaik.storage.framework import batch as planning
+from mosaik.storage.framework.access import EngineAccess
 from mosaik.storage.framework.batch import _Draft
 from mosaik.storage.framework.format.metadata import LogMetadata, MetadataCodec
-from mosaik.storage.framework.store import EngineStore
 
 from .bug import Original, caught_by, missing_check
 
@@ -94,9 +94,9 @@ def acked_positions_are_not_stored(original: Original, codec: Any, metadata: Any
     return original(codec, metadata)
 
 
-@caught_by("HARD-06", "has a different store id", (EngineStore, "transact"))
+@caught_by("HARD-06", "has a different store id", (EngineAccess, "transact"))
 def new_log_is_not_stored_until_first_batch(
-    original: Original, store: EngineStore, engine: Any, changes: Sequence[Change]
+    original: Original, access: EngineAccess, engine: Any, changes: Sequence[Change]
 ) -> None:
     if changes[0].segments or not changes[0].meta:
-        original(store, engine, changes)
+        original(access, engine, changes)

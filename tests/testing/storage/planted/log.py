@@ -13,7 +13,8 @@ from mosaik.primitives.run import Run
 from mosaik.storage import LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.framework import batch as planning
-from mosaik.storage.framework import store as store_module
+from mosaik.storage.framework import commit as commit_module
+from mosaik.storage.framework import open_logs
 from mosaik.storage.framework.batch import _Draft
 from mosaik.storage.framework.format.metadata import LogMetadata, MetadataCodec
 from mosaik.storage.framework.format.segments import Segment
@@ -30,12 +31,12 @@ VALIDATE_ENTRIES = (planning, "_validate_runs")
 METADATA = (MetadataCodec, "encode")
 
 
-@caught_by("LOG-01", "expected 16 random bytes", (store_module, "new_log_metadata"))
+@caught_by("LOG-01", "expected 16 random bytes", (open_logs, "new_log_metadata"))
 def store_ids_are_zeros(original: Original, *args: Any) -> Any:
     return replace(original(*args), hard_state=HardState(store=bytes(16)))
 
 
-@caught_by("LOG-01", "the same store id", (store_module, "new_log_metadata"))
+@caught_by("LOG-01", "the same store id", (open_logs, "new_log_metadata"))
 def logs_share_a_store_id(original: Original, _: LogIdentity, store: bytes) -> Any:
     return replace(original(_, store), hard_state=HardState(store=store))
 
@@ -188,7 +189,7 @@ def invalid_batch_is_partly_written(
         raise
 
 
-@caught_by("LOG-12", "snapshot-7", (store_module, "plan_batch"))
+@caught_by("LOG-12", "snapshot-7", (commit_module, "plan_batch"))
 def snapshot_is_never_replaced(
     original: Original, batch: WriteBatch[Any], state: Any, *args: Any, **kwargs: Any
 ) -> Any:
