@@ -51,9 +51,10 @@ async def list_tasks(
     """List the pending and failed tasks, the oldest first, each with its last error and its traceback.
 
     A task's STATE is "scheduled" until it is DUE, and then "ready" until the leader has room to run it. It is
-    "blocked" behind an earlier task of its queue, "held" after a restore or in safe mode, and "unknown" if
-    the member's code lacks its function. It is "suspect" if leaders vanished during its last runs, and then
-    waits until it can run alone. For a task that is running, cancelling or failed, DUE says since when.
+    "blocked" behind an earlier task of its queue or key, "held" after a restore or in safe mode, and
+    "unknown" if the member's code lacks its function. It is "suspect" if leaders vanished during its last
+    runs, and then waits until it can run alone. For a task that is running, cancelling or failed, DUE says
+    since when.
 
     LOST counts the runs in a row during which the leader vanished. Only --json shows long texts in full.
     """

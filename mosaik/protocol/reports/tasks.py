@@ -30,7 +30,7 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
 
             * ``"scheduled"``: it waits for its delay, its retry or its period.
             * ``"ready"``: it is due, and waits for a free slot.
-            * ``"blocked"``: an earlier task of its queue has not ended.
+            * ``"blocked"``: an earlier task of its queue, or of its function and key, has not ended.
             * ``"suspect"``: leaders vanished during its last runs, so it waits for a turn to run alone.
             * ``"paused"``: its function waits for `Tasks.resume`.
             * ``"held"``: it waits for `Tasks.release`, or the reporting member is in safe mode.

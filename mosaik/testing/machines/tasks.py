@@ -123,7 +123,7 @@ class HarnessTasks:
             name=task.name,
             arguments=arguments,
             id=task.id,
-            delay=max(0, task.due_ms - self._clock()) / 1000,
+            delay=max(0, task.own_due_ms - self._clock()) / 1000,
             key=task.key,
             queue=task.queue,
             failures=task.failures,

@@ -223,7 +223,7 @@ class Task(TaskRequest[P], Generic[P, R]):
             after: The delay in seconds of log time, up to 1e10. Zero or less means none.
             key: A name of up to 1,024 characters, for `cancel`. The new task replaces an earlier
                 task of this function with the same key, if the earlier task has not started, has
-                failed, or fails later.
+                failed, or fails later. If the earlier task has started, the new one waits for its end.
             queue: A name of up to 1,024 characters. The tasks of a queue, whatever their functions,
                 run one at a time in the order of enqueueing. A delay or a retry holds up the later
                 tasks in the queue.

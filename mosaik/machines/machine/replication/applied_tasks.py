@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+import msgspec
+
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -16,6 +18,7 @@ from mosaik.machines.machine.tasks.commands import (
     ReleaseTasks,
     RetryTasks,
 )
+from mosaik.machines.machine.tasks.lifecycle import replacement_of
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
 from mosaik.protocol.reports.tasks import (
     TaskCounts,
@@ -69,7 +72,7 @@ class AppliedTasks:
             id=task.id,
             name=task.name,
             state=self.state_of(task),
-            due_ms=task.due_ms,
+            due_ms=task.own_due_ms,
             every_ms=task.every_ms,
             runs=task.runs,
             failures=task.failures,
@@ -97,7 +100,7 @@ class AppliedTasks:
             return "paused"
         if task.is_suspect:
             return "suspect"
-        if task.phase is Phase.BLOCKED:
+        if task.phase is Phase.BLOCKED or task.awaits_replaced:
             return "blocked"
         return "scheduled" if task.due_ms > self._now_ms else "ready"
 
@@ -150,6 +153,8 @@ class AppliedTasks:
         for task in islice(store.running(), _SAMPLE):
             if task.queue is not None:
                 yield from islice(store.in_queue(task.queue), 1, 2)
+            if (waiting := replacement_of(store, task)) is not None:
+                yield msgspec.structs.replace(waiting, due_ms=waiting.own_due_ms)
 
     def _first(self, tasks: Iterable[TaskState]) -> TaskReport | None:
         return next(map(self._report, tasks), None)

@@ -72,7 +72,7 @@ class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
 
 
 class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
-    """The command with which the leader of `term` starts up to `limit` due tasks.
+    """The command with which the leader of `term` starts or postpones up to `limit` due tasks.
 
     `slots` says how many tasks of each function may run at once.
     """
@@ -84,8 +84,10 @@ class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         started = 0
         limit = self.limit if term == self.term else 0
-        while started < limit and lifecycle.start_next(store, self.slots, term, now_ms):
-            started += 1
+        for _ in range(limit):
+            if (task := lifecycle.next_due(store, self.slots, now_ms)) is None:
+                break
+            started += lifecycle.start(store, task, term, now_ms)
         return started
 
 

@@ -182,6 +182,16 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.has_returned or bool(self.final_error)
 
     @property
+    def awaits_replaced(self) -> bool:
+        """True if the task's start was postponed until the tasks that it has replaced have ended."""
+        return self.key is not None and not self.runs and self.due_ms > self.first_due_ms
+
+    @property
+    def own_due_ms(self) -> int:
+        """The due time without the postponement of `awaits_replaced`."""
+        return self.first_due_ms if self.awaits_replaced else self.due_ms
+
+    @property
     def is_suspect(self) -> bool:
         return self.lost_runs >= SUSPECT_RUNS
 
@@ -416,6 +426,13 @@ class TaskStore:
 
     def replaced_with_key(self, name: str, key: str) -> list[TaskState]:
         return [*self._under(_KEY_REPLACED + _text(name) + _text(key))]
+
+    def has_replaced_before(self, task: TaskState) -> bool:
+        """Return True if an earlier task with the function and key of `task` is replaced, and has not ended."""
+        if task.key is None:
+            return False
+        first = next(self._under(_KEY_REPLACED + _text(task.name) + _text(task.key)), None)
+        return first is not None and first.position < task.position
 
     def failed_with_key(self, name: str, key: str) -> list[TaskState]:
         return [*self._under(_NAME_FAILED + _text(name) + b"\1" + _text(key))]

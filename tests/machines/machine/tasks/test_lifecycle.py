@@ -276,7 +276,7 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     only_the_task_that_kills_leaders_is_set_aside: returns(TaskState.is_suspect, False),
     suspect_holds_up_other_tasks_for_a_limited_time: returns(TaskStore.running_suspect, None),
     suspects_of_one_crash_share_their_period_of_isolation: edits(
-        lifecycle.start_next, "task.is_suspect else now_ms", "False else now_ms"
+        lifecycle.start, "task.is_suspect else now_ms", "False else now_ms"
     ),
     full_backlog_takes_the_successors_of_its_tasks: edits(
         lifecycle.requested_changes, "2 if", "1 if"
