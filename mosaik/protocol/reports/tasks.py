@@ -41,7 +41,8 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
             running or has failed, the time since which that is so.
         every_ms: Its period in milliseconds, or 0.
         runs: The runs that have started.
-        failures: The runs that raised or timed out, since an operator last retried it.
+        failures: The runs that raised or timed out, since an operator last retried it. A run that needed
+            an unfinished upgrade is not counted.
         lost_runs: The consecutive runs during which the leader vanished.
         key: The key that was passed to `Task.using`, or None.
         queue: The queue that was passed to `Task.using`, or None.

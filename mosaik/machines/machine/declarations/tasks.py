@@ -349,8 +349,9 @@ def task(
         function: The function, when the decorator is used without arguments.
         name: The task's name in the log. By default it is the function's. Pass the old name when you
             rename a function that has pending tasks.
-        attempts: How many runs may raise or time out. A change of leader uses up none. By default it is
-            10, and a periodic task is retried until its next period.
+        attempts: How many runs may raise or time out. A change of leader uses up none, and neither does
+            a call that needs an unfinished upgrade. By default it is 10, and a periodic task is retried
+            until its next period.
         timeout: The seconds after which a run is cancelled, and counts as failed.
         backoff: The seconds before the first retry. The delay doubles, up to 5 minutes or this value.
             Jitter adds up to a quarter. A run can choose its delay with `Retry`.

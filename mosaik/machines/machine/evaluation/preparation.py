@@ -164,7 +164,7 @@ class Preparation:
         return Transaction(self._final, access)
 
     def _prepare_tasks(self) -> None:
-        """Suspend the tasks of a state that was restored from a backup, and add the periodic tasks.
+        """Suspend the tasks of a restored state, wake those that need this schema, and add the periodic ones.
 
         A command could add the periodic tasks too, but then every cluster would have a command in its log.
         Two clusters that have formed separately can merge only if one of them has none.
@@ -174,6 +174,8 @@ class Preparation:
         may_get_tasks = self._draft.follows_commands and bool(periods or self._definition.tasks)
         if ORIGIN in rows.heads and (has_had_tasks(rows) or may_get_tasks):
             lifecycle.hold(store, now_ms)
+        if self._spec != self._old.spec:
+            lifecycle.wake_after_upgrade(store, self._definition.tasks, now_ms)
         lifecycle.set_periods(store, lifecycle.changed_periods(store, periods), now_ms)
         self._add(store.undo())
 

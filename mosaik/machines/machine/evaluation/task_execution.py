@@ -24,10 +24,13 @@ from mosaik.machines.machine.processes.messages import (
     Returned,
 )
 from mosaik.machines.machine.processes.pool import ProcessPool
+from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, own_key
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
+from mosaik.machines.machine.tasks.lifecycle import AWAITS_UPGRADE
 from mosaik.machines.machine.tasks.retry import with_jitter
 from mosaik.machines.machine.tasks.run import LiveRun, with_group
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
+from mosaik.machines.machine.tasks.upgrades import may_need_upgrade, uncounted_delay_ms
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.state_machine.protocol.calls import describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -38,8 +41,16 @@ _threads: Final = LastingExecutor(sys.maxsize, "mosaik-task", TASK_EXIT_WAIT)
 _Ending = tuple[object, BaseException | None]
 
 
+def _is_building_index(runner: Runner) -> bool:
+    rows = runner.rows
+    names = runner.definition.state.indexes if count_sweeps(rows) else ()
+    return any(find_sweep(rows, own_key(SweepKind.INDEX, name)) for name in names)
+
+
 class Execution:
     """One run of a task's function, whose start the log has committed. Use it on the event loop.
+
+    `has_changes` tells whether this code has schema changes that a spec of its version lacks.
 
     Attributes:
         stopped: A future that is done when the function has returned or raised. Its result is the
@@ -54,8 +65,19 @@ class Execution:
         thread_ended_at: The `time.monotonic` at which the function ended on its thread.
     """
 
-    def __init__(self, runner: Runner, task: TaskState, group: Any, pool: ProcessPool) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        task: TaskState,
+        group: Any,
+        pool: ProcessPool,
+        has_changes: Callable[[MachineSpec], bool],
+    ) -> None:
         self._pool = pool
+        self._has_changes = has_changes
+        # An upgrade may end between the refusal of a call and the end of the run, so the start decides.
+        self._first_spec = runner.spec
+        self._lacked_index = _is_building_index(runner)
         #: What a child process has raised, if it has.
         self._raised: Raised | None = None
         self.task: Final = task
@@ -99,7 +121,9 @@ class Execution:
     ) -> FailRun:
         """Remember the error of this run, and return the `FailRun` command that reports it."""
         self.error = error
-        retry_ms = None if is_final else self._retry_ms(error)
+        text, retry_ms = describe_error(error), None if is_final else self._retry_ms(error)
+        if not is_final and (delay_ms := self._upgrade_delay_ms(error)) is not None:
+            text, retry_ms = text + AWAITS_UPGRADE, delay_ms
         site = ErrorSite.of(error, self._runner.node_label(), None, is_restricted=False)
         if self._raised is not None:
             site = ErrorSite(site.node, None, self._raised.frames)
@@ -107,8 +131,8 @@ class Execution:
         return FailRun(
             self.task.id,
             self.task.runs,
-            describe_error(error),
-            retry_ms,
+            text,
+            self._with_jitter(retry_ms),
             site,
             is_in_doubt=isinstance(error, TimeoutError | ChildProcessError),
             has_returned=has_returned,
@@ -116,9 +140,19 @@ class Execution:
 
     def _retry_ms(self, error: BaseException) -> int | None:
         task, options = self.task, self.method.options
-        delay_ms = options.retry_ms(task.failures + 1, error, is_periodic=bool(task.period))
-        # A test's harness gets exact delays.
-        return with_jitter(delay_ms, task) if delay_ms and self._runner.is_replica else delay_ms
+        return options.retry_ms(task.failures + 1, error, is_periodic=bool(task.period))
+
+    def _upgrade_delay_ms(self, error: BaseException) -> int | None:
+        """Return the delay before the next run if an unfinished upgrade explains `error`, or else None."""
+        if not (may_need_upgrade(error) if self._raised is None else self._raised.may_need_upgrade):
+            return None
+        spec = self._first_spec
+        is_behind = spec.version < self._runner.machine.version or self._has_changes(spec)
+        return uncounted_delay_ms(self.task) if is_behind or self._lacked_index else None
+
+    def _with_jitter(self, delay_ms: int | None) -> int | None:
+        is_exact = not self._runner.is_replica  # A test's harness gets exact delays.
+        return delay_ms if is_exact or not delay_ms else with_jitter(delay_ms, self.task)
 
     async def _execute(self, call: bytes) -> None:
         try:

@@ -14,6 +14,7 @@ from mosaik._util.code_files import Release
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.machines.machine.tasks.run import TaskRun
+from mosaik.machines.machine.tasks.upgrades import may_need_upgrade
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Index
 from mosaik.state_machine.protocol.calls import describe_error, text_of
@@ -104,6 +105,7 @@ class Raised(NamedTuple):
     """The child's reply on failure: the pickled exception, with its class name, text and traceback.
 
     ``is_in_result`` means that the task's function did not raise, but returned an invalid value.
+    ``may_need_upgrade`` is judged in the child, because a pickled exception loses its causes.
     """
 
     encoded: bytes
@@ -113,6 +115,7 @@ class Raised(NamedTuple):
     is_rejection: bool
     is_in_result: bool
     retry_after: float | None
+    may_need_upgrade: bool
 
     @classmethod
     def of(cls, error: BaseException, *, is_in_result: bool = False) -> Self:
@@ -121,8 +124,9 @@ class Raised(NamedTuple):
             encoded = encode(error)
         name, frames = type(error).__name__, format_frames(error)
         after = error.after if isinstance(error, Retry) else None
+        text, is_rejection = text_of(error), isinstance(error, Rejected)
         return cls(
-            encoded, name, text_of(error), frames, isinstance(error, Rejected), is_in_result, after
+            encoded, name, text, frames, is_rejection, is_in_result, after, may_need_upgrade(error)
         )
 
     def rebuild(self) -> BaseException:

@@ -148,6 +148,11 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
     is_in_doubt: bool = False
     has_returned: bool = False
 
+    @property
+    def awaits_upgrade(self) -> bool:
+        """True if the run has failed because an upgrade is unfinished, and uses up no attempt."""
+        return self.retry_ms is not None and self.error.endswith(lifecycle.AWAITS_UPGRADE)
+
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if (task := lifecycle.find_run(store, self.id, self.run)) is None:
             return 0
@@ -156,7 +161,10 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
         else:
             is_in_doubt = task.is_in_doubt or self.is_in_doubt
             task = msgspec.structs.replace(task, is_in_doubt=is_in_doubt, purge_call=None)
-            lifecycle.fail(store, task, self.error, self.site, self.retry_ms, now_ms)
+            if self.retry_ms is not None and self.awaits_upgrade:
+                lifecycle.await_upgrade(store, task, self.error, self.site, self.retry_ms, now_ms)
+            else:
+                lifecycle.fail(store, task, self.error, self.site, self.retry_ms, now_ms)
         if self.has_returned:
             store.final_failure = None
         return 1

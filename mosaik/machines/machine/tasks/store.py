@@ -381,6 +381,10 @@ class TaskStore:
                 at = bisect_left(sort_keys, part + start, at)
         return filter(None, (self.find(id) for _, id in sorted(firsts)))
 
+    def due_after(self, name: str, time_ms: int) -> Iterator[TaskState]:
+        """Yield the ready tasks of the function `name` that are due after `time_ms`, except suspects."""
+        return self._under(_READY + _text(name), (time_ms + 1).to_bytes(8))
+
     def count_waiting(self, name: str) -> int:
         parts = _READY, _SUSPECT_READY, _NAME_BLOCKED
         return sum(self._count_under(part + _text(name)) for part in parts)

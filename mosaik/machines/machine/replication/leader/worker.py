@@ -390,7 +390,7 @@ class TaskWorker:
         port = self._port
         self._pool = self._pool or ProcessPool.acquire(self._runner.definition)
         group = port.borrow_handle(lambda: self._waiting_for_purge(run))
-        execution = Execution(self._runner, task, group, self._pool)
+        execution = Execution(self._runner, task, group, self._pool, self._applier.code.has_changes)
         run: _Run = _Run(execution)
         if task.purge_call is not None and task.purge_call.run == task.runs - 1:
             run.stamp = data_stamp(self._runner.rows)
@@ -537,7 +537,12 @@ class TaskWorker:
 
     def _log_failure(self, execution: Execution, outcome: FailRun) -> None:
         task, error, activity = execution.task, execution.error, self._port.activity
-        if not self._port.failures.is_news((task.name, type(error), outcome.retry_ms is None)):
+        kind = task.name, type(error), outcome.retry_ms is None, outcome.awaits_upgrade
+        if not self._port.failures.is_news(kind):
+            return
+        if outcome.awaits_upgrade:
+            template = "%s: task %s (%s) met %s, and waits for the upgrade without using up an attempt"
+            log.warning(template, self._port.name, task.name, task.id, type(error).__name__)
             return
         message = f"task {task.name} ({task.id}) failed with {type(error).__name__}"
         if outcome.retry_ms is None and not task.period:
