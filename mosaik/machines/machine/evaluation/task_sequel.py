@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.unused_calls import note_use
 from mosaik.machines.machine.rows.store import Change, Rows
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
@@ -65,6 +66,7 @@ class TaskEntry:
                 f"{task.name} no longer has an on_failure; declare one, or use `mosaik task cancel`"
             )
         command = handler(self._failure.error, read(call))
+        note_use(command)
         kind = type(command).__name__
         if not issubclass(type(command), Command):
             raise CodecError(f"on_failure of {task.name} must return a command, not a {kind}")

@@ -154,7 +154,9 @@ class AppliedTasks:
             if task.queue is not None:
                 yield from islice(store.in_queue(task.queue), 1, 2)
             if (waiting := replacement_of(store, task)) is not None:
-                yield msgspec.structs.replace(waiting, due_ms=waiting.own_due_ms)
+                yield msgspec.structs.replace(
+                    waiting, due_ms=waiting.own_due_ms, phase=Phase.BLOCKED
+                )
 
     def _first(self, tasks: Iterable[TaskState]) -> TaskReport | None:
         return next(map(self._report, tasks), None)

@@ -6,7 +6,7 @@ that need it. Such a run uses up no attempt; see `lifecycle.await_upgrade`.
 
 from typing import Final
 
-from mosaik.errors import Offline, QueryOffline, Rejected, VersionNotInForce
+from mosaik.errors import Offline, QueryOffline, Rejected, TooManyKeys, VersionNotInForce
 from mosaik.machines.machine.declarations.schedule import retry_delay_ms
 from mosaik.machines.machine.tasks.store import TaskState
 
@@ -29,7 +29,7 @@ def may_need_upgrade(error: BaseException) -> bool:
         if link is None or id(link) in seen or isinstance(link, Rejected):
             continue
         seen.add(id(link))
-        if isinstance(link, Offline | QueryOffline):
+        if isinstance(link, Offline | QueryOffline) and not isinstance(link, TooManyKeys):
             return True
         if isinstance(link, VersionNotInForce) and not link.is_retired:
             return True

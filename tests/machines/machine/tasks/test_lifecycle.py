@@ -7,8 +7,9 @@ from typing import Final
 import msgspec
 import pytest
 
-from mosaik import ConfigError
+from mosaik import ConfigError, Retry, TaskRun
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
+from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.replication.unfinished import describe_failures
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks import lifecycle
@@ -25,9 +26,10 @@ from mosaik.machines.machine.tasks.commands import (
 )
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
 from mosaik.primitives.call_names import NAME_FIELD
+from mosaik.testing import MachineHarness
 from tests.machines.machine.tasks.leader_log import Log
-from tests.machines.machine.tasks.support import Office
-from tests.planting import Change, edits, returns, skips
+from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.planting import Change, edits, replaces, returns, skips
 
 
 def command_without_effect_leaves_no_task(log: Log) -> None:
@@ -214,6 +216,83 @@ def key_replaces_only_an_unstarted_task_of_its_function(log: Log) -> None:
     assert [*log.tasks] == ["chore"]
 
 
+def replacement_waits_through_the_run_and_the_retries_of_its_key(log: Log) -> None:
+    log.append(Office.add("old", key="k"))
+    log.start()
+    for label, key in ("merged", "k"), ("new", "k"), ("chore", "k"), ("other", "l"):
+        log.append(Office.add(label, key=key))
+    assert log.start(after=3600) == ["old", "chore", "other"]
+    log.fail("old", 600_000)
+    assert log.start(after=599) == ["chore", "other"]
+    log.elect()
+    assert log.start(after=1, job=9) == ["old", "other"]
+    log.finish("old")
+    assert log.start(job=9) == ["new", "other"]
+
+
+def replacement_starts_at_its_own_time_however_its_predecessor_ends(log: Log) -> None:
+    endings: dict[str, Callable[[str], object]] = {
+        "finished": log.finish,
+        "failed": lambda label: log.fail(label, None),
+        "later broken": log.finish,
+        "cancelled": lambda label: (
+            log.fail(label, 9000),
+            log.append(CancelTasks([log.tasks[label].id])),
+        ),
+    }
+    for label, end in endings.items():
+        log.append(Office.add(label, key="k"))
+        log.start()
+        log.append(Office.add("new", after=2, key="k"))
+        end(label)
+        assert (log.start(after=1), log.start(after=1)) == ([], ["new"])
+        log.finish("new")
+
+
+def replacement_waits_for_both_its_key_and_its_queue(log: Log) -> None:
+    for old_queue, first in ("p", "old"), ("p", "ahead"), (None, "old"), (None, "ahead"):
+        log.append(Office.add("old", key="k", queue=old_queue))
+        log.append(Office.add("ahead", queue="q"))
+        log.start()
+        log.append(Office.add("new", key="k", queue="q"))
+        log.append(Office.add("behind", queue="q"))
+        log.finish(first)
+        (second,) = {"old", "ahead"} - {first}
+        for label in second, "new", "behind":
+            assert log.start(after=100) == [label]
+            log.finish(label)
+
+
+def retried_command_does_not_hold_up_the_replacement_ahead_of_it(log: Log) -> None:
+    log.append(Office.add("later broken", key="k", queue="q"))
+    log.start()
+    log.append(Office.add("new", key="k", queue="q"))
+    log.finish("later broken")
+    log.append(RetryTasks([log.tasks["later broken"].id]))
+    assert log.start() == ["new"]
+
+
+def replacement_waits_if_an_earlier_release_has_enqueued_it(log: Log) -> None:
+    log.append(Office.add("old", key="k"))
+    log.start()
+    with pytest.MonkeyPatch.context() as patch:
+        returns(TaskStore.has_replaced_before, False).plant(patch)
+        log.append(Office.add("new", key="k"))
+    assert log.start() == ["old"]
+    log.finish("old")
+    assert log.start() == ["new"]
+
+
+def replacement_starts_if_an_earlier_release_has_ended_its_predecessor(log: Log) -> None:
+    log.append(Office.add("old", key="k"))
+    log.start()
+    log.append(Office.add("new", key="k"))
+    with pytest.MonkeyPatch.context() as patch:
+        skips(lifecycle._advance_key).plant(patch)
+        log.finish("old")
+    assert log.start(after=60) == ["new"]
+
+
 def cancelled_run_keeps_its_slot_and_queue_and_is_not_retried(log: Log) -> None:
     log.append(Office.add_all(["a", "b", "c"], "q"))
     log.start()
@@ -289,6 +368,19 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     key_replaces_only_an_unstarted_task_of_its_function: edits(
         lifecycle.requested_changes, "started=False", "started=True"
     ),
+    replacement_waits_through_the_run_and_the_retries_of_its_key: returns(
+        TaskStore.has_replaced_before, False
+    ),
+    replacement_starts_at_its_own_time_however_its_predecessor_ends: skips(lifecycle._advance_key),
+    replacement_waits_for_both_its_key_and_its_queue: skips(lifecycle._mark_replaced),
+    retried_command_does_not_hold_up_the_replacement_ahead_of_it: replaces(
+        TaskStore.has_replaced_before,
+        lambda store, task: bool(store.replaced_with_key(task.name, task.key)),
+    ),
+    replacement_waits_if_an_earlier_release_has_enqueued_it: skips(lifecycle._must_await_replaced),
+    replacement_starts_if_an_earlier_release_has_ended_its_predecessor: replaces(
+        TaskStore.has_replaced_before, lambda _, task: task.position > 0
+    ),
     cancelled_run_keeps_its_slot_and_queue_and_is_not_retried: edits(
         lifecycle.cancel, "task.is_running", "False"
     ),
@@ -320,6 +412,42 @@ def test_purge_does_not_call_a_task_failed_whose_command_will_be_retried() -> No
     (text,) = describe_failures(log.runner.rows)
     assert "--failed" not in text
     assert "`mosaik task list --function job`" in text
+
+
+def test_waiting_replacement_is_shown_as_blocked_with_its_own_time_and_no_queue() -> None:
+    office = MachineHarness(Office)
+    SCRIPT.bodies["old"] = lambda run: retry_once(run, 600)
+    office.execute(Office.add("old", key="k"))
+    with pytest.raises(Retry):
+        office.run_tasks()
+    office.execute(Office.add("new", key="k"))
+    office.advance(300)
+    office.execute(Office.add("other"))
+    office.tasks.pause("job")
+    assert [it.state for it in office.tasks.list(key="k")] == ["paused", "paused"]
+    office.tasks.resume("job")
+    assert office.run_tasks() == 1
+    (new,) = office.tasks.list(state="blocked")
+    assert (new.arguments, new.delay, new.queue) == ({"label": "new"}, 0, None)
+    office.advance(300)
+    office.run_tasks()
+    assert SCRIPT.labels == ["old", "other", "old", "new"]
+
+
+def retry_once(run: TaskRun, after: float) -> None:
+    if run.attempt == 1:
+        raise Retry(after)
+
+
+def test_replacement_behind_a_long_run_is_reported_as_overdue() -> None:
+    log = Log()
+    log.append(Office.add("old", key="k"))
+    log.start()
+    log.append(Office.add("new", key="k"))
+    log.start(after=900)
+    health = AppliedTasks(log.runner, log.time_ms, is_safe_mode=False).health()
+    assert (health.overdue.state, health.overdue.due_ms) == ("blocked", 0)
+    assert health.counts.overdue_seconds == 900
 
 
 def take_random_step(log: Log, rng: random.Random, label: str) -> None:
@@ -358,3 +486,6 @@ def test_index_and_queues_match_the_states_after_random_steps(seed: int) -> None
         assert {*rebuilt.snapshot()} <= {*log.runner.rows.snapshot()}
         assert len([*store.periodic()]) == 1
         assert store.count_running("job") <= 3
+        keys = [it.key for it in store.running() if it.key is not None]
+        assert len(keys) == len({*keys})
+        assert all(store.has_replaced_before(it) for it in store.all() if it.awaits_replaced)

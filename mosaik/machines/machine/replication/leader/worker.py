@@ -541,7 +541,9 @@ class TaskWorker:
         if not self._port.failures.is_news(kind):
             return
         if outcome.awaits_upgrade:
-            template = "%s: task %s (%s) met %s, and waits for the upgrade without using up an attempt"
+            template = (
+                "%s: task %s (%s) met %s, and waits for the upgrade without using up an attempt"
+            )
             log.warning(template, self._port.name, task.name, task.id, type(error).__name__)
             return
         message = f"task {task.name} ({task.id}) failed with {type(error).__name__}"
