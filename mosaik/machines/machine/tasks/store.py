@@ -432,7 +432,7 @@ class TaskStore:
         return [*self._under(_KEY_REPLACED + _text(name) + _text(key))]
 
     def has_replaced_before(self, task: TaskState) -> bool:
-        """Return True if an earlier task with the function and key of `task` is replaced, and has not ended."""
+        """Return True if an earlier, replaced task with the function and key of `task` has not ended."""
         if task.key is None:
             return False
         first = next(self._under(_KEY_REPLACED + _text(task.name) + _text(task.key)), None)

@@ -1,7 +1,7 @@
 """Recognize a run of a task that has failed only because an upgrade was unfinished.
 
-A leader with new code runs tasks before the new schema is in force, and the group refuses or delays their calls
-that need it. Such a run uses up no attempt; see `lifecycle.await_upgrade`.
+A leader with new code runs tasks before the new schema is in force, and the group refuses or delays their
+calls that need it. Such a run uses up no attempt; see `lifecycle.await_upgrade`.
 """
 
 from typing import Final

@@ -5,8 +5,8 @@ import pytest
 from mosaik.errors import AdditionNotInForce, Offline, QueryOffline, Rejected, VersionNotInForce
 from mosaik.machines.machine.tasks import upgrades
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.support import MANUAL_UPGRADE
-from tests.machines.machine.tasks.till import LaterTill, NewTill, PaymentError, Till
+from tests.groups.upgrades.support import MANUAL_UPGRADE, record_without_sweeping
+from tests.machines.machine.tasks.till import IndexedTill, LaterTill, NewTill, PaymentError, Till
 from tests.waiting import until
 
 
@@ -45,6 +45,17 @@ def test_task_waits_for_the_upgrade_and_then_runs_at_once(name, style, machine):
         assert "waits for the upgrade" in task.error
     till.upgrade()
     assert (till.run_tasks(), till.query(Till.paid())) == (1, 1)
+
+
+def test_task_waits_for_an_index_that_is_being_built():
+    till = in_rollout("on_loop", "index", Till)
+    till.execute(Till.stock(600))
+    record_without_sweeping(till, IndexedTill)
+    with pytest.raises(VersionNotInForce, match="being built"):
+        till.run_tasks()
+    till.run_backfills()
+    till.advance(1)
+    assert (till.run_tasks(), till.tasks.list(function="on_loop")) == (1, [])
 
 
 @pytest.mark.slow

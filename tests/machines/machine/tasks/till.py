@@ -1,9 +1,11 @@
-"""Two releases of a machine whose tasks send a command that is new in the second. Child processes import it."""
+"""Releases of a machine whose tasks send calls that the first release lacks. Child processes import it."""
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
+from typing import Annotated
 
-from mosaik import Machine, Rejected, TaskRun, command, query, task
+from mosaik import IndexOf, Machine, Rejected, Table, TaskRun, command, query, task
 from mosaik.errors import VersionNotInForce
 
 
@@ -34,6 +36,8 @@ async def on_loop(run: TaskRun, style: str = "") -> None:
             raise Rejected("no") from error
     elif style == "version":
         await run.group.execute(LaterTill.pay())
+    elif style == "index":
+        await run.group.query(IndexedTill.count())
     elif style == "never":
         raise VersionNotInForce("of another group")
     else:
@@ -55,8 +59,18 @@ async def periodic(run: TaskRun) -> None:
     await run.group.execute(NewTill.pay())
 
 
+@dataclass
+class Item:
+    price: int
+
+
 class Till(Machine, name="till", tasks=[on_loop, on_thread, in_process, periodic]):
     payments: int = 0
+    items: Table[int, Item] = Table()
+
+    @command
+    def stock(self, count: int) -> None:
+        self.items.update({each: Item(each) for each in range(count)})
 
     @command
     def begin(self, name: str, style: str = "") -> None:
@@ -71,6 +85,14 @@ class NewTill(Till):
     @command
     def pay(self) -> None:
         self.payments += 1
+
+
+class IndexedTill(Till):
+    by_price: Annotated[Table[tuple[int, int], int], IndexOf("items", "price")] = Table()
+
+    @query
+    def count(self) -> int:
+        return len(self.by_price)
 
 
 class LaterTill(Till, version=2):
