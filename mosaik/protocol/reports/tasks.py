@@ -30,7 +30,7 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
 
             * ``"scheduled"``: it waits for its delay, its retry or its period.
             * ``"ready"``: it is due, and waits for a free slot.
-            * ``"blocked"``: an earlier task of its queue has not ended.
+            * ``"blocked"``: an earlier task of its queue, or of its function and key, has not ended.
             * ``"suspect"``: leaders vanished during its last runs, so it waits for a turn to run alone.
             * ``"paused"``: its function waits for `Tasks.resume`.
             * ``"held"``: it waits for `Tasks.release`, or the reporting member is in safe mode.
@@ -41,7 +41,8 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
             running or has failed, the time since which that is so.
         every_ms: Its period in milliseconds, or 0.
         runs: The runs that have started.
-        failures: The runs that raised or timed out, since an operator last retried it.
+        failures: The runs that raised or timed out, since an operator last retried it. A run that needed
+            an unfinished upgrade is not counted.
         lost_runs: The consecutive runs during which the leader vanished.
         key: The key that was passed to `Task.using`, or None.
         queue: The queue that was passed to `Task.using`, or None.

@@ -223,7 +223,7 @@ class Task(TaskRequest[P], Generic[P, R]):
             after: The delay in seconds of log time, up to 1e10. Zero or less means none.
             key: A name of up to 1,024 characters, for `cancel`. The new task replaces an earlier
                 task of this function with the same key, if the earlier task has not started, has
-                failed, or fails later.
+                failed, or fails later. If the earlier task has started, the new one waits for its end.
             queue: A name of up to 1,024 characters. The tasks of a queue, whatever their functions,
                 run one at a time in the order of enqueueing. A delay or a retry holds up the later
                 tasks in the queue.
@@ -349,8 +349,9 @@ def task(
         function: The function, when the decorator is used without arguments.
         name: The task's name in the log. By default it is the function's. Pass the old name when you
             rename a function that has pending tasks.
-        attempts: How many runs may raise or time out. A change of leader uses up none. By default it is
-            10, and a periodic task is retried until its next period.
+        attempts: How many runs may raise or time out. A change of leader uses up none, and neither does
+            a call that needs an unfinished upgrade. By default it is 10, and a periodic task is retried
+            until its next period.
         timeout: The seconds after which a run is cancelled, and counts as failed.
         backoff: The seconds before the first retry. The delay doubles, up to 5 minutes or this value.
             Jitter adds up to a quarter. A run can choose its delay with `Retry`.

@@ -72,7 +72,7 @@ class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
 
 
 class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
-    """The command with which the leader of `term` starts up to `limit` due tasks.
+    """The command with which the leader of `term` starts or postpones up to `limit` due tasks.
 
     `slots` says how many tasks of each function may run at once.
     """
@@ -84,8 +84,10 @@ class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         started = 0
         limit = self.limit if term == self.term else 0
-        while started < limit and lifecycle.start_next(store, self.slots, term, now_ms):
-            started += 1
+        for _ in range(limit):
+            if (task := lifecycle.next_due(store, self.slots, now_ms)) is None:
+                break
+            started += lifecycle.start(store, task, term, now_ms)
         return started
 
 
@@ -146,6 +148,11 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
     is_in_doubt: bool = False
     has_returned: bool = False
 
+    @property
+    def awaits_upgrade(self) -> bool:
+        """True if the run has failed because an upgrade is unfinished, and uses up no attempt."""
+        return self.retry_ms is not None and self.error.endswith(lifecycle.AWAITS_UPGRADE)
+
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if (task := lifecycle.find_run(store, self.id, self.run)) is None:
             return 0
@@ -154,7 +161,10 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
         else:
             is_in_doubt = task.is_in_doubt or self.is_in_doubt
             task = msgspec.structs.replace(task, is_in_doubt=is_in_doubt, purge_call=None)
-            lifecycle.fail(store, task, self.error, self.site, self.retry_ms, now_ms)
+            if self.retry_ms is not None and self.awaits_upgrade:
+                lifecycle.await_upgrade(store, task, self.error, self.site, self.retry_ms, now_ms)
+            else:
+                lifecycle.fail(store, task, self.error, self.site, self.retry_ms, now_ms)
         if self.has_returned:
             store.final_failure = None
         return 1
