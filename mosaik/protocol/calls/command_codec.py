@@ -54,7 +54,7 @@ class CommandCodec:
         self._machine = type(machine).__name__
         self._internals = internals_of(machine)
         limit = self._internals.max_command_bytes or _MAX_COMMAND
-        codec: Codec[Any] = Codec(machine.command_type, limit=limit, strict=True)
+        codec: Codec[Any] = Codec(machine.command_type, limit=limit, strict=True, measured=True)
         self._codec = codec
         self._limit = limit
         #: True if a `Pack` is a command, as it is of every `Machine`.

@@ -71,11 +71,15 @@ class OutcomeCodec:
     def encode_result(self, result: Any, limit: int = MAX_PAYLOAD) -> bytes:
         """Encode a result. Raise `CodecError` if it is too large, or would not decode to the same value."""
         is_encoded = type(result) is EncodedResult or type(result) is EncodedAnswer
-        data = result.encoded if is_encoded else (self._plain or self._results).encode(result)
+        data = (
+            result.encoded if is_encoded else (self._plain or self._results).encode(result, limit)
+        )
         if not data:
             if isinstance(result, ResultUnavailable):  # The replica could not even copy it.
                 raise CodecError(str(result.__cause__))
-            problem = self._results.describe_problem(result)
+            problem = self._results.find_problem(result, "result", limit)
+            if isinstance(problem, FrameTooLarge):
+                raise FrameTooLarge(f"the {problem}. Read it in parts")
             raise CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")
         if len(data) > limit:
             raise FrameTooLarge(

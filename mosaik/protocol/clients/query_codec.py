@@ -17,7 +17,7 @@ class QueryCodec:
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine: Final = type(machine).__name__
-        self._codec: Final[Codec[Any]] = Codec(machine.query_type, limit=MAX_PAYLOAD)
+        self._codec: Final[Codec[Any]] = Codec(machine.query_type, limit=MAX_PAYLOAD, measured=True)
         self._values = internals_of(machine).query_limit
         self._describe_misuse: Final = internals_of(machine).describe_misuse
 

@@ -10,6 +10,7 @@ from mosaik.errors import FrameTooLarge
 from mosaik.primitives.call_names import NO_NAME
 from mosaik.replica.port import CorePort
 from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.values.shortening import shorten_error
 
 log = get_logger("mosaik.groups")
 
@@ -22,6 +23,7 @@ def report_query_failure(port: CorePort, index: int, method: type, error: Except
     Also add a note to the exception, which tells a local caller the node and the log index at which the query
     ran.
     """
+    shorten_error(error)
     port.call_health.on_failure("query", name_of(method), error)
     with suppress(AttributeError, TypeError):  # It may be frozen.
         # The application may raise the same object again and again.

@@ -52,6 +52,7 @@ from msgspec import Struct
 from msgspec.msgpack import encode as encode_plain
 from msgspec.structs import replace
 
+from mosaik.encoding.size import size_against
 from mosaik.errors import CodecError, IdempotencyConflict, Rejected, VersionNotInForce
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.hard_state import SnapshotMetadata
@@ -188,7 +189,8 @@ def _length(results: Sequence[_Cached]) -> int:
 def _are_plain(atoms: Sequence[Any]) -> bool:
     """Return True if MessagePack can encode these simple values directly, within `MAX_RESULT_BYTES`."""
     try:
-        return len(encode_plain(atoms)) <= MAX_RESULT_BYTES
+        limit = MAX_RESULT_BYTES
+        return size_against(atoms, limit) <= limit and len(encode_plain(atoms)) <= limit
     except (OverflowError, UnicodeError):
         return False
 

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 
 from mosaik.encoding.masking import declared, masked, masked_text
+from mosaik.state_machine.values.shortening import shortened, shortened_arguments
 
 C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
@@ -76,7 +77,7 @@ def preview(value: object) -> str:
     brief = reprlib.Repr()
     brief.maxstring = brief.maxother = 200
     try:
-        return f"{brief.repr(masked(value, declared())):.200}"
+        return f"{brief.repr(shortened(masked(value, declared()))):.200}"
     except Exception:  # noqa: BLE001 - a copy and an annotation run the application's code
         return f"<{type(value).__name__}>"
 
@@ -87,6 +88,8 @@ def text_of(error: BaseException | None, limit: int = 1000) -> str:
     The text can always be encoded. If the exception's ``__str__`` raises, a placeholder is returned.
     """
     try:
+        if error is not None and (arguments := shortened_arguments(error)) is not error.args:
+            error = Exception(*arguments)
         text = str(None) if error is None else masked_text(error)
         return text[:limit].encode(errors="replace").decode()
     except Exception:  # noqa: BLE001 - `__str__` is application code

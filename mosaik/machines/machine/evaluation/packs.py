@@ -30,6 +30,7 @@ from mosaik.machines.machine.evaluation.effects import (
     CommandStatus,
     PackEffects,
     encode_effects,
+    encode_within,
 )
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
@@ -125,7 +126,7 @@ class PackRun:
         started = time.perf_counter()
         try:
             effects = self._runner.run_packed(transaction, command)
-            size = len(encode_effects(effects))
+            size = len(encode_within(effects, room))
             self._size += size
             self._budget.check()
         except KeyboardInterrupt:

@@ -6,6 +6,7 @@ from typing import Any, Final
 from msgspec import Raw
 
 from mosaik.encoding.chunks import drain
+from mosaik.encoding.size import size_against
 from mosaik.errors import CodecError
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
@@ -32,12 +33,13 @@ def _batches(items: list[Any], budget: Budget) -> Iterator[list[Any]]:
     batch: list[Raw] = []
     size = 0
     for item in drain(items):
-        encoded = encode_effects(item)
-        if len(encoded) > _MAX_ROW_BYTES:
+        least = size_against(item, _MAX_ROW_BYTES)
+        encoded = encode_effects(item) if least <= _MAX_ROW_BYTES else b""
+        if (least := len(encoded) or least) > _MAX_ROW_BYTES:
             what = "the event" if isinstance(item[0], str) else "a row of"
             name = next(each for each in item if isinstance(each, str))
             raise CodecError(
-                f"{what} {name!r:.100} takes {len(encoded):,} bytes, but the limit is "
+                f"{what} {name!r:.100} takes at least {least:,} bytes, but the limit is "
                 f"{_MAX_ROW_BYTES:,}. Spread it over the elements of a dict, a deque or a Table"
             )
         batch.append(Raw(encoded))

@@ -16,7 +16,7 @@ from mosaik.machines.machine.returned.rejections import rejection_fields
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.values.classes import name_of
 from mosaik.state_machine.values.copying import ancestry, copy_value, find_rejection, rebuild
-from mosaik.state_machine.values.result_codec import ResultCodec
+from mosaik.state_machine.values.result_codec import RejectionParts, ResultCodec
 from mosaik.state_machine.values.shapes import UnsupportedValue
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -41,8 +41,9 @@ class ReturnedCodec(ResultCodec):
         gaps: Gaps,
         classes: ReturnedClasses,
         as_plain: Callable[[str], bool],
+        limit: int,
     ) -> None:
-        super().__init__((), classes=classes)
+        super().__init__((), classes=classes, limit=limit)
         self._definition: Final = definition
         self._gaps: Final = gaps
         self._as_plain: Final = as_plain
@@ -60,7 +61,8 @@ class ReturnedCodec(ResultCodec):
             if not self._as_plain(str(error)):
                 raise
             return self._encode_rejection(Rejected(text_of(rejection)))
-        attributes = {name: self._encode_part(it) for name, it in _notes(vars(rejection)).items()}
+        parts = RejectionParts(self)
+        attributes = {name: parts.encode(it) for name, it in _notes(vars(rejection)).items()}
         names: list[str] = []
         for field in fields:
             is_retired = self._gaps.is_retired(field)
@@ -73,8 +75,8 @@ class ReturnedCodec(ResultCodec):
                     raise UnsupportedValue(
                         self.describe_problem(value, f"{cls.__name__}.{field.name}")
                     )
-                attributes[field.stored_name] = encoded, ""
-        arguments = [self._encode_part(each) for each in rejection.args]
+                attributes[field.stored_name] = parts.count(encoded), ""
+        arguments = [parts.encode(each) for each in rejection.args]
         return _encode(
             {
                 "names": ancestry(cls),

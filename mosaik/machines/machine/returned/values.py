@@ -11,6 +11,7 @@ from mosaik.encoding.annotations import (
     class_in,
     union_members,
 )
+from mosaik.encoding.size import MAX_BUILT_BYTES
 from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import any_of, validated_class
 from mosaik.errors import AdditionNotInForce, CodecError, ConfigError
@@ -19,6 +20,7 @@ from mosaik.machines.machine.declarations.listed import spell_annotation
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
 from mosaik.machines.machine.returned.codec import ReturnedCodec
 from mosaik.machines.schema.model import ANY, NAMED, Container, Role, Type, tag_of
+from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.pack import Pack
 from mosaik.state_machine.values.classes import declared_by
@@ -49,9 +51,11 @@ class Returned:
     def _gaps(self) -> Gaps:
         return Gaps(self._definition, self._spec)
 
-    def _codec(self, writable: set[str], advise: Callable[[Any], str]) -> ReturnedCodec:
+    def _codec(
+        self, writable: set[str], advise: Callable[[Any], str], limit: int = MAX_ENTRY_SIZE
+    ) -> ReturnedCodec:
         classes = ReturnedClasses(self._gaps, writable, advise)
-        return ReturnedCodec(self._definition, self._gaps, classes, self._as_plain)
+        return ReturnedCodec(self._definition, self._gaps, classes, self._as_plain, limit)
 
     def _tags_within(self, of: Type) -> set[str]:
         return set(map(tag_of, self._definition.description.reachable([of]))) - {""}
@@ -61,7 +65,8 @@ class Returned:
     @cached_property
     def codec(self) -> ReturnedCodec:
         """The codec that decodes every result, and encodes the results of queries."""
-        return self._codec(self._definition.description.tags_with(NAMED), _advise_annotation)
+        writable = self._definition.description.tags_with(NAMED)
+        return self._codec(writable, _advise_annotation, MAX_BUILT_BYTES)
 
     @cached_property
     def logged(self) -> ReturnedCodec:

@@ -1,0 +1,265 @@
+"""A value whose encoding would be far beyond its limit is refused before it is built."""
+
+import tracemalloc
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final
+
+import msgspec
+import pytest
+
+from mosaik import Local, Machine, Rejected, TaskRun, command, query, task
+from mosaik.encoding.digest import Digest
+from mosaik.errors import CommandFailed, FrameTooLarge, RejectionUnavailable, ResultUnavailable
+from mosaik.machines import ApplyContext, StateMachine
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.state_machine.values import metering
+from tests.support.members import SERVING, Member, Members
+
+TEXT: Final = "x" * 200_000
+#: Each value would take hundreds of megabytes or more.
+MANY: Final = 5000
+
+
+class Pair(msgspec.Struct, frozen=True):
+    left: Any
+    right: Any
+
+
+@dataclass
+class Offer:
+    terms: str
+
+
+def doubled(pair: Callable[[Any, Any], Any]) -> Any:
+    value: Any = 1
+    for _ in range(60):
+        value = pair(value, value)
+    return value
+
+
+VALUES: Final[dict[str, Callable[[], Any]]] = {
+    "texts": lambda: [TEXT] * MANY,
+    "bytes": lambda: dict.fromkeys(range(MANY), TEXT.encode()),
+    "rows": lambda: [(each, TEXT) for each in range(MANY)],
+    "records": lambda: [Offer(TEXT) for _ in range(1000)],
+    "a set": lambda: {(each, TEXT) for each in range(MANY)},
+    "wide characters": lambda: ["\U0001f600" * 100_000] * 600,
+    "numbers": lambda: [(0.5,) * 10_000] * MANY,
+    "doubled tuples": lambda: doubled(lambda *both: both),
+}
+#: The encoding of results and rows refers back to a list that it has written. That of a call does not.
+REPEATED_LISTS: Final[dict[str, Callable[[], Any]]] = {
+    "doubled lists": lambda: doubled(lambda *both: [*both]),
+    "nested lists": lambda: [[TEXT] * 10] * MANY,
+}
+MAKERS: Final = VALUES | REPEATED_LISTS | {"doubled records": lambda: doubled(Pair)}
+
+
+@task
+async def publish(run: TaskRun, text: str) -> None:
+    pass
+
+
+class Shop(Machine, name="shop", events=[Offer], tasks=[publish]):
+    rows: dict[int, Any] = {}
+    keys: set[tuple[int, str]] = set()
+    offer: Offer | None = None
+    body: ClassVar[Local[list[Callable[[Any], Any]]]] = []
+
+    @command
+    def write(self, value: Any = None) -> Offer | Any:
+        return self.body[-1](self)
+
+    @query
+    def read(self, value: Any = None) -> Offer | Any:
+        return self.body[-1](self)
+
+    @query
+    def size(self) -> int:
+        return len(self.rows) + len(self.keys)
+
+
+class Plain(StateMachine[Any, Any, Any]):
+    command_type = query_type = Pair
+    result_type = Offer | Pair
+
+    def signature(self) -> Digest:
+        return Digest.hash(b"plain")
+
+    def apply(self, command: Pair, context: ApplyContext) -> Any:
+        return self.query(command)
+
+    def query(self, query: Pair) -> Any:
+        value = MAKERS[query.right]() if query.right else None
+        if query.left == "reject":
+            raise Rejected(value)
+        if query.left == "spread":
+            raise Rejected(*value)
+        return value
+
+    def reset(self) -> None:
+        pass
+
+    def snapshot(self) -> list[bytes]:
+        return []
+
+    def restore(self, chunks: Any) -> None:
+        pass
+
+
+@contextmanager
+def building_at_most(mebibytes: int) -> Iterator[None]:
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] >> 20 < mebibytes
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.fixture
+async def shop(members: Members) -> Member:
+    member = await members.start(SERVING, machine=Shop)
+    await member.group.when().online()
+    return member
+
+
+@pytest.fixture
+async def plain(members: Members) -> Member:
+    member = await members.start(SERVING, machine=Plain)
+    await member.group.when().online()
+    return member
+
+
+@pytest.fixture(autouse=True)
+def _prepared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Budget, "check", lambda _: None)
+    monkeypatch.setattr(Shop, "body", [])
+    # Tracing makes each token slow, so the meter looks ahead sooner.
+    monkeypatch.setattr(metering, "_MEASURED_TOKENS", 200)
+    monkeypatch.setattr(metering, "_TOKENS_PER_STEP", 1)
+
+
+async def fails(shop: Member, body: Callable[[Any], Any], message: str, mebibytes: int) -> None:
+    Shop.body.append(body)
+    with building_at_most(mebibytes), pytest.raises(CommandFailed, match=message):
+        await shop.group.execute(Shop.write())
+    assert await shop.group.query(Shop.size()) == 0
+
+
+def raises(error: Exception) -> None:
+    raise error
+
+
+@pytest.mark.parametrize("name", VALUES)
+async def test_machine_refuses_a_result_a_row_and_an_event(shop: Member, name: str) -> None:
+    value = VALUES[name]()
+    await fails(shop, lambda _: value, "result is too large", 16)
+    await fails(shop, lambda it: it.emit("key", value), "the event 'key' is too large", 16)
+    await fails(shop, lambda it: it.rows.update({1: value}), r"Shop.rows\[value\] takes more", 16)
+    Shop.body.append(lambda _: value)
+    async with shop.client(Shop()) as client:
+        with building_at_most(16), pytest.raises(FrameTooLarge, match="Read it in parts"):
+            await client.query(Shop.read())
+        assert await client.query(Shop.size()) == 0
+
+
+async def test_machine_adds_up_the_parts_of_a_command(shop: Member) -> None:
+    many = range(MANY)
+    await fails(shop, lambda it: it.rows.update(dict.fromkeys(many, TEXT)), "has room for", 16)
+    await fails(shop, lambda it: it.rows.update({n: [TEXT] for n in many}), "with Shop.rows", 112)
+    await fails(shop, lambda it: it.keys.update((n, TEXT) for n in many), "with Shop.keys", 192)
+    await fails(shop, lambda it: [it.emit("key", TEXT) for _ in many], "has room for", 112)
+    await fails(shop, lambda _: [publish.enqueue(TEXT) for _ in many], "with its tasks", 112)
+    await fails(shop, lambda _: raises(Rejected(*[TEXT] * MANY)), "too large", 112)
+    await fails(shop, lambda _: raises(ValueError([TEXT] * MANY)), r"ValueError: \['xxx", 16)
+    await fails(
+        shop,
+        lambda it: it.schedule(Shop.write([TEXT] * MANY), after=1, key="key"),
+        "cannot schedule",
+        16,
+    )
+
+
+async def test_what_a_command_discards_does_not_count(shop: Member) -> None:
+    def emit_and_reject(it: Shop) -> None:
+        for _ in range(400):
+            it.emit("key", TEXT)
+        raise Rejected("no")
+
+    def go_on(it: Shop) -> None:
+        Shop.body.append(emit_and_reject)
+        with suppress(Rejected):
+            it.write()
+        it.emit("kept", TEXT)
+
+    Shop.body.append(emit_and_reject)
+    with pytest.raises(Rejected, match="no"):
+        await shop.group.execute(Shop.write())
+    Shop.body.append(go_on)
+    await shop.group.execute(Shop.write())
+    Shop.body.append(lambda it: [each.key for each in runner_of(it).history.after(0)])
+    assert await shop.group.query(Shop.read()) == ["kept"]
+
+
+@pytest.mark.parametrize("name", ["rows", "doubled tuples"])
+async def test_rejection_arrives_with_the_start_of_a_huge_argument(shop: Member, name: str) -> None:
+    value = VALUES[name]()
+    Shop.body.append(lambda _: raises(Rejected(value)))
+    async with shop.client(Shop()) as client:
+        for send in lambda: client.execute(Shop.write()), lambda: client.query(Shop.read()):
+            with building_at_most(16), pytest.raises(Rejected) as caught:
+                await send()
+            assert len(caught.value.args[0]) == 1000
+
+
+@pytest.mark.parametrize("name", ["texts", "nested lists"])
+async def test_arguments_are_refused(shop: Member, name: str) -> None:
+    value = MAKERS[name]()
+    async with shop.client(Shop()) as client:
+        for caller in shop.group, client:
+            with building_at_most(16):
+                with pytest.raises(FrameTooLarge):
+                    await caller.execute(Shop.write(value))
+                with pytest.raises(FrameTooLarge):
+                    await caller.query(Shop.read(value))
+
+
+@pytest.mark.parametrize("name", MAKERS)
+async def test_state_machine_refuses_arguments(plain: Member, name: str) -> None:
+    call = Pair(MAKERS[name](), "")
+    async with plain.client(Plain()) as client:
+        for send, argument in [
+            (plain.group.execute, call),
+            (plain.group.feed, call),
+            (plain.group.execute_many, [Pair("", ""), call]),
+            (client.execute, call),
+            (client.query, call),
+        ]:
+            with building_at_most(16), pytest.raises(FrameTooLarge, match="Pair takes at least"):
+                await send(argument)
+
+
+@pytest.mark.parametrize("name", VALUES)
+async def test_state_machine_applies_a_command_whose_result_is_huge(
+    plain: Member, name: str
+) -> None:
+    async with plain.client(Plain()) as client:
+        with building_at_most(16):
+            assert len((await plain.group.execute(Pair("", name))).result) > 1
+            for send, error in (client.execute, ResultUnavailable), (client.query, FrameTooLarge):
+                with pytest.raises(error, match="Read it in parts"):
+                    await send(Pair("", name))
+        assert await client.query(Pair("", "")) is None
+
+
+async def test_state_machine_survives_huge_rejections(plain: Member) -> None:
+    async with plain.client(Plain()) as client:
+        for name in "rows", *REPEATED_LISTS, "doubled records":
+            with building_at_most(16), pytest.raises(Rejected):
+                await client.execute(Pair("reject", name))
+        with building_at_most(112), pytest.raises(RejectionUnavailable):
+            await client.execute(Pair("spread", "texts"))
