@@ -53,7 +53,11 @@ def flat_classes(of: Any) -> dict[type, Callable[[Any], Sequence[Any]]]:
     records = (it for it in members_of(root) if isinstance(it, Record) and id(it) not in growing)
     flat = bounded_structs(of) & {*map(class_of, records)}
     readers = {cls: split for cls in flat if (split := _record_splitter(cls)) is not None}
-    return readers | dict.fromkeys(ATOMS, lambda atom: (atom,))
+    return {**readers, **dict.fromkeys(ATOMS, _alone)}
+
+
+def _alone(atom: Any) -> Sequence[Any]:
+    return (atom,)
 
 
 def sent_parts(value: Any) -> Sequence[Any] | int:

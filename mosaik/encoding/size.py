@@ -21,6 +21,8 @@ from mosaik.errors import FrameTooLarge
 
 #: The classes that MessagePack holds as they are.
 ATOMS: Final = frozenset((type(None), bool, int, float, str, bytes))
+#: The classes whose length is their rough size.
+TEXTS: Final = frozenset((str, bytes, bytearray))
 #: No larger result is kept for a retry, and no command builds more. It is four times a log entry.
 MAX_BUILT_BYTES: Final = 64 << 20
 #: The most bytes that stand behind one byte of a rough size, as for a float.
@@ -42,8 +44,12 @@ def too_large(what: str, size: int, limit: float) -> FrameTooLarge:
 
 
 def rough_size(atoms: Sequence[Any]) -> int:
-    """Return the rough size of encoded atoms. A tuple among them counts by its length."""
-    return sum(map(length_hint, atoms), len(atoms))
+    """Return the rough size of encoded atoms. Anything else among them counts as one byte."""
+    size = len(atoms)
+    for atom in atoms:  # This is faster than `length_hint`, which is slow for a number.
+        if type(atom) in TEXTS:
+            size += len(atom)
+    return size
 
 
 def close_size(atoms: Sequence[Any]) -> int:
@@ -71,7 +77,7 @@ def _size_of_atom(atom: Any) -> int:
 
 def size_against(atoms: Sequence[Any], limit: float) -> int:
     """Return the size of encoded atoms, as closely as a comparison with ``limit`` needs it."""
-    size = sum(map(length_hint, atoms), len(atoms))
+    size = rough_size(atoms)
     return close_size(atoms) if size <= limit < size * ROUGHNESS else size
 
 

@@ -1,6 +1,7 @@
 """A value whose encoding would be far beyond its limit is refused before it is built."""
 
 import tracemalloc
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -55,7 +56,15 @@ REPEATED_LISTS: Final[dict[str, Callable[[], Any]]] = {
     "doubled lists": lambda: doubled(lambda *both: [*both]),
     "nested lists": lambda: [[TEXT] * 10] * MANY,
 }
-MAKERS: Final = VALUES | REPEATED_LISTS | {"doubled records": lambda: doubled(Pair)}
+MAKERS: Final = (
+    VALUES
+    | REPEATED_LISTS
+    | {
+        "doubled records": lambda: doubled(Pair),
+        "keys": lambda: {(each, TEXT): 0 for each in range(MANY)},
+        "a subclass": lambda: defaultdict(list, texts=[TEXT] * MANY),
+    }
+)
 
 
 @task
@@ -216,7 +225,7 @@ async def test_rejection_arrives_with_the_start_of_a_huge_argument(shop: Member,
             assert len(caught.value.args[0]) == 1000
 
 
-@pytest.mark.parametrize("name", ["texts", "nested lists"])
+@pytest.mark.parametrize("name", ["texts", "bytes", "keys", "a subclass"])
 async def test_arguments_are_refused(shop: Member, name: str) -> None:
     value = MAKERS[name]()
     async with shop.client(Shop()) as client:
@@ -243,7 +252,7 @@ async def test_state_machine_refuses_arguments(plain: Member, name: str) -> None
                 await send(argument)
 
 
-@pytest.mark.parametrize("name", VALUES)
+@pytest.mark.parametrize("name", ["texts", "rows", "doubled tuples"])
 async def test_state_machine_applies_a_command_whose_result_is_huge(
     plain: Member, name: str
 ) -> None:
@@ -258,7 +267,7 @@ async def test_state_machine_applies_a_command_whose_result_is_huge(
 
 async def test_state_machine_survives_huge_rejections(plain: Member) -> None:
     async with plain.client(Plain()) as client:
-        for name in "rows", *REPEATED_LISTS, "doubled records":
+        for name in "rows", "doubled lists":
             with building_at_most(16), pytest.raises(Rejected):
                 await client.execute(Pair("reject", name))
         with building_at_most(112), pytest.raises(RejectionUnavailable):

@@ -32,6 +32,7 @@ from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.state_machine.protocol.value_limit import MAX_VALUES, CheckedCall
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
+_REMEDY: Final = "Store large values elsewhere and replicate a reference"
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
@@ -54,7 +55,9 @@ class CommandCodec:
         self._machine = type(machine).__name__
         self._internals = internals_of(machine)
         limit = self._internals.max_command_bytes or _MAX_COMMAND
-        codec: Codec[Any] = Codec(machine.command_type, limit=limit, strict=True, measured=True)
+        self._values = values = self._internals.command_limit
+        # The walk that counts the values of a command also tells whether it must be measured.
+        codec = Codec[Any](machine.command_type, limit=limit, strict=True, measured=values is None)
         self._codec = codec
         self._limit = limit
         #: True if a `Pack` is a command, as it is of every `Machine`.
@@ -63,7 +66,6 @@ class CommandCodec:
         self._is_bounded = has_bounded_depth(machine.command_type)
         #: The classes of commands that bound it, even if others do not.
         self._bounded = bounded_structs(machine.command_type)
-        self._values = values = self._internals.command_limit
         self._admit = None if values is None else values.check
         #: The most bytes to check in one piece, unless a single command is larger. A client gets fewer than a
         #: member, because it may leave out fields so that few bytes stand for many values.
@@ -76,7 +78,8 @@ class CommandCodec:
         """Encode commands without checking that they can be decoded; see `validate`."""
         if self._values is not None:
             for command in commands:
-                self._values.check_unencoded(command)
+                if self._values.check_unencoded(command):
+                    self._require_room(command)
         try:
             return self._codec.encode_all(commands)
         except CodecError:
@@ -88,8 +91,8 @@ class CommandCodec:
 
         This costs less than `encode` followed by `validate`, and raises the same errors.
         """
-        if self._values is not None:
-            self._values.check_unencoded(command)
+        if self._values is not None and self._values.check_unencoded(command):
+            self._require_room(command)
         try:
             payload = self._codec.encode_checked(command, self._admit)
             if type(command) in self._bounded or not self._is_too_deep(payload):
@@ -112,13 +115,17 @@ class CommandCodec:
         canonical = self._codec.encode_canonical(self._codec.decode(payload), for_fingerprint=True)
         return hashes + fingerprint_of(canonical)
 
+    def _require_room(self, command: Any) -> None:
+        try:
+            self._codec.require_room(command)
+        except FrameTooLarge as error:
+            raise FrameTooLarge(f"{error}. {_REMEDY}") from None
+
     def _encode_one(self, command: Any) -> bytes:
         try:
             return self._codec.encode(command)
         except FrameTooLarge as error:
-            raise FrameTooLarge(
-                f"{error}. Store large values elsewhere and replicate a reference"
-            ) from None
+            raise FrameTooLarge(f"{error}. {_REMEDY}") from None
         except CodecError as error:
             raise self._invalid_command(command, str(error.__cause__)) from foreign_cause(error)
 

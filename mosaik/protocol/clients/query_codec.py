@@ -17,15 +17,17 @@ class QueryCodec:
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine: Final = type(machine).__name__
-        self._codec: Final[Codec[Any]] = Codec(machine.query_type, limit=MAX_PAYLOAD, measured=True)
-        self._values = internals_of(machine).query_limit
+        self._values = values = internals_of(machine).query_limit
+        self._codec: Final = Codec[Any](
+            machine.query_type, limit=MAX_PAYLOAD, measured=values is None
+        )
         self._describe_misuse: Final = internals_of(machine).describe_misuse
 
     def encode_checked(self, query: Any) -> bytes:
         """Encode a query, or raise `CodecError` if a member would refuse it."""
         try:
-            if (values := self._values) is not None:
-                values.check_unencoded(query)
+            if (values := self._values) is not None and values.check_unencoded(query):
+                self._codec.require_room(query)
             return self._codec.encode_checked(query, values.check if values else None)
         except FrameTooLarge:
             raise

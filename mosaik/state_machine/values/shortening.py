@@ -11,6 +11,8 @@ from mosaik.state_machine.values.shapes import ATOMS, UnsupportedValue, shape_of
 _WHOLE_BYTES: Final = 16 << 20
 #: No message shows more characters of a value.
 _SHOWN: Final = 4096
+#: Any other collection becomes a list or a dict.
+_KEPT_CLASSES: Final[frozenset[Any]] = frozenset((tuple, set, frozenset, deque))
 
 
 def shortened(value: Any) -> Any:
@@ -52,9 +54,8 @@ class _Shortener:
         self._left -= 1 + (len(value) if cls is str or cls is bytes else 0)
         if cls in ATOMS or (shape := shape_of(cls)) is None or shape.is_scalar:
             return value
-        if isinstance(value, dict):
-            items: Any = value
-            pairs = [(self.cut(key), self.cut(it)) for key, it in items.items() if self._left >= 0]
+        if dict in cls.__mro__:
+            pairs = [(self.cut(key), self.cut(it)) for key, it in value.items() if self._left >= 0]
             return dict(pairs)
         try:
             names, parts = shape.split(value)
@@ -68,4 +69,4 @@ class _Shortener:
             ]
             return shape.build(shape.new() if is_created else None, names, cut)
         kept = [self.cut(it) for it in parts if self._left >= 0]
-        return cls(kept) if cls in (tuple, set, frozenset, deque) else kept
+        return cls(kept) if cls in _KEPT_CLASSES else kept
