@@ -38,6 +38,7 @@ from mosaik.encoding.type_info import (
 from mosaik.encoding.wire_type import EXTRA_FIELDS, allows_extra
 
 _COLLECTIONS: Final = (inspect.CollectionType, inspect.DictType, inspect.FrozenDictType)
+_TEXTS: Final = (inspect.StrType, inspect.BytesType, inspect.ByteArrayType)
 #: Fewer records are taken apart one by one.
 _MANY: Final = 4
 
@@ -54,6 +55,15 @@ def flat_classes(of: Any) -> dict[type, Callable[[Any], Sequence[Any]]]:
     flat = bounded_structs(of) & {*map(class_of, records)}
     readers = {cls: split for cls in flat if (split := _record_splitter(cls)) is not None}
     return {**readers, **dict.fromkeys(ATOMS, _alone)}
+
+
+@cached_by_type
+def textless_classes(of: Any) -> frozenset[type]:
+    """Return those `flat_classes` that are declared without any text or bytes, and so are always small."""
+    root = type_info(of)
+    with_text = parts_leading_to(root, lambda part: isinstance(part, _TEXTS))
+    records = (it for it in members_of(root) if isinstance(it, Record) and id(it) not in with_text)
+    return frozenset(map(class_of, records)).intersection(flat_classes(of))
 
 
 def _alone(atom: Any) -> Sequence[Any]:

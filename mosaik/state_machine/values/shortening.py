@@ -69,4 +69,4 @@ class _Shortener:
             ]
             return shape.build(shape.new() if is_created else None, names, cut)
         kept = [self.cut(it) for it in parts if self._left >= 0]
-        return cls(kept) if cls in _KEPT_CLASSES else kept
+        return value.__class__(kept) if cls in _KEPT_CLASSES else kept
