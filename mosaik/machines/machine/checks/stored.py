@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from mosaik.machines.schema.subtyping import MAPPINGS
 from mosaik.state_machine.values.classes import Header
 
 
@@ -59,3 +60,12 @@ def header_ids(tokens: list[Any]) -> list[bytes]:
     if tokens[-1] is not None:
         return tokens[-1:]
     return [it[-1] for it in tokens if it.__class__ is list and it[-1].__class__ is bytes]
+
+
+def holding(container: Header, key: Any, value: Any) -> Stored:
+    """Wrap one row in a container of its own, so that it can be checked against the attribute's type."""
+    if container.name == "deque":
+        return Stored(container, [value, None])
+    if container.name == "defaultdict":
+        return Stored(container, [key, value, None])
+    return Stored(container, [key, value] if container.name in MAPPINGS else [key])

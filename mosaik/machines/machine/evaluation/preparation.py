@@ -6,7 +6,8 @@ The preparation changes a draft while commands wait. Its effects become visible 
 force. In order:
 
 1. The hooks run: `on_new_cluster` if a cluster has begun, and `migrate` for each new version.
-2. A `Transition` makes the rows fit the new schema, and the calls of timers and tasks are checked.
+2. A `Transition` makes the rows fit the new schema. What `migrate` has stored is checked, and so are the calls
+   of timers and tasks.
 3. Small indexes are built. Sweeps are started for large ones, and for retired values in large attributes.
 """
 
@@ -25,6 +26,7 @@ from mosaik.machines.machine.evaluation.commands_in_force import (
     CommandsInForce,
 )
 from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
+from mosaik.machines.machine.evaluation.declared_types import require_no_more_wrong_values
 from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.effects import (
     CommandEffects,
@@ -136,12 +138,15 @@ class Preparation:
         self._keep_only(self._final.indexes)
         state, check = self._definition.state, self._budget.check
         transition = Transition(state, self._old.schema, self._defaults, rows, self._add, check)
+        found = rows.fork() if migrates else None
         if migrates:
             transition.convert(self._schema)
         self._run_hooks(transition)
         self._keep_only(self._indexes)
         planning.require_no_backfill_of_retired(self._definition, rows, old, spec)
         deletions = self._fit_rows(transition) if migrates or is_other else []
+        if found is not None:
+            self._require_declared_types(found)
         if migrates or recorded_calls(spec) != recorded_calls(old):
             require_held_calls_fit(self._definition, rows, old, spec, check)
         # An earlier version may lack an attribute whose default would be written.
@@ -246,6 +251,19 @@ class Preparation:
         drops = definition.drops(spec.version)
         names = transition.finish(self._schema, drops, check)
         return [planning.deletion_sweep(rows, name) for name in names]
+
+    def _require_declared_types(self, found: Rows) -> None:
+        """Raise `CodecError` if the rows have more wrong values than the migration has `found`."""
+        spec, state = self._spec, self._definition.state
+        if spec.version < self._hooks.machine.version and contents_of(spec).schema is None:
+            return  # This code does not tell which types an earlier version had.
+        codec, check = self._old.workspace.codec, self._budget.check
+        accesses = Access(found, codec, check, False), self._final_transaction().access
+        schemas, attributes = (
+            (self._old.schema, self._schema),
+            state.attributes_with(self._defaults),
+        )
+        require_no_more_wrong_values(state, schemas, accesses, attributes, self._effects.changes)
 
     def _keep_only(self, indexes: Mapping[str, DeclaredIndex]) -> None:
         self._add(drop_obsolete(indexes, self._rows))

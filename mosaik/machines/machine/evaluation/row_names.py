@@ -3,7 +3,8 @@
 from typing import Any
 
 from mosaik.errors import CodecError
-from mosaik.machines.machine.rows.collection import split_key
+from mosaik.machines.machine.rows.collection import Cell, split_key
+from mosaik.machines.machine.rows.store import INDEXED, SORTED
 from mosaik.machines.machine.views.access import Access
 from mosaik.state_machine.protocol.calls import preview
 from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
@@ -21,9 +22,16 @@ def describe_row(access: Access, name: str, where: str, sort_key: Any) -> str:
     key: Any = (collection.get(sort_key) or (None,))[0]
     if type(sort_key) is int and not collection.is_indexed:
         return f"{where}[{sort_key - collection.end(0)}]"
-    exact = split_key(key)[1] if collection.is_indexed and type(key) is bytes else key
+    return describe_key(access, where, INDEXED if collection.is_indexed else SORTED, sort_key, key)
+
+
+def describe_key(access: Access, where: str, kind: int, sort_key: Any, key: Cell) -> str:
+    """Return a text such as "Shop.orders['a']" for a row that need not be stored. `kind` is its head's."""
+    if type(sort_key) is int and kind != INDEXED:
+        return f"an item of {where}"
+    exact = split_key(key)[1] if kind == INDEXED and type(key) is bytes else key
     try:
-        return f"{where}[{preview(access.decode(exact, name, False))}]"
+        return f"{where}[{preview(access.decode(exact, where, False))}]"
     except CodecError:
         return f"{where}[...]"
 

@@ -1,0 +1,155 @@
+"""`WrongValues`: finds the *wrong values* in rows, which are those that their annotation does not allow.
+
+It reads cells, so it sees exactly what is stored, however the value got there. A table has few outlines, and
+only the first row of each is walked.
+
+Besides what a type checker accepts, a few things pass that work in practice: a similar container, an `int`
+for a `Decimal`, the text of a text enum's member, and None where the default is None.
+"""
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from mosaik.machines.machine.checks.condensed import Condensed, longest_tuple
+from mosaik.machines.machine.checks.difference import Head, HeaderOf
+from mosaik.machines.machine.checks.misfits import Inspector
+from mosaik.machines.machine.checks.outline import Outliner
+from mosaik.machines.machine.checks.stored import holding, parse
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.rows.collection import Cell, split_key
+from mosaik.machines.machine.rows.store import INDEXED, VALUE
+from mosaik.machines.schema.model import ANY, Alternative, Container, Schema
+from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.state_machine.values.classes import Header, decode_header, remember
+from mosaik.state_machine.values.stream import unpack
+
+#: A container may stand in for another of its family. Its items are still checked.
+_FAMILIES: Final = CONTAINERS["Sequence"], CONTAINERS["Set"], MAPPINGS
+#: The sum of no decimals is the integer 0.
+_FROM_INT: Final = "Decimal", "complex"
+#: The kind of a larger value is not cached, because it may be as large as the value.
+_MAX_CACHED_TOKENS: Final = 1024
+
+
+class _Tolerant(Inspector):
+    def _allows(self, each: Alternative, value: Any, kind: str, tag: str) -> bool:
+        if isinstance(each, Container) and kind:
+            if not any(kind in it and CONTAINERS[each.name] <= it for it in _FAMILIES):
+                return False
+            return each.name != "tuple" or len(value.parts) - (kind == "deque") == len(
+                each.arguments
+            )
+        return (kind == "int" and each in _FROM_INT) or super()._allows(each, value, kind, tag)
+
+
+class WrongValues:
+    """Checks rows against the types in `declared`, which is one of the two schemas in `schema`.
+
+    Attributes:
+        types: The type of each attribute that can hold a wrong value. An index has only values of its source.
+    """
+
+    def __init__(self, state: DeclaredState, schema: RowSchema, declared: Schema) -> None:
+        declared = _with_none_defaults(state, schema, declared)
+        self.types: Final = {
+            name: each.type
+            for name, each in declared.attributes.items()
+            if each.index is None and each.type != (ANY,)
+        }
+        self._inspector: Final = _Tolerant(
+            declared, schema.history.former_tags, schema.code, converts=True
+        )
+        self._outliner: Final = Outliner([declared])
+        self._longest: Final = longest_tuple(declared)
+        #: By an attribute and its empty container, the outlines and kinds of the rows that were found to fit.
+        self._fitting: Final[dict[tuple[str, Cell], dict[Hashable, None]]] = {}
+        self._headers: Final[dict[bytes, Header]] = {}
+
+    def find(
+        self, name: str, head: Head, rows: Iterable[Sequence[Any]], header_of: HeaderOf
+    ) -> Iterator[tuple[Any, str]]:
+        """Yield each wrong value in some `rows` of an attribute: its row, and a text like "None in Order.id".
+
+        The last two items of a row are its key and its value. The text quotes no stored data.
+        """
+        if name not in self.types:
+            return
+        if (fitting := self._fitting.get((name, head[1]))) is None:
+            fitting = remember(self._fitting, (name, head[1]), {})
+        outline, named = self._outliner.outline, self._outliner.named
+        for row in rows:
+            key, value = row[-2], row[-1]
+            if type(key) is bytes and head[0] == INDEXED:
+                key = split_key(key)[1]
+            known: Any = None
+            if named is not None:
+                known = (
+                    outline(unpack(key)) if type(key) is bytes else (type(key), named.get(key)),
+                    outline(unpack(value))
+                    if type(value) is bytes
+                    else (type(value), named.get(value)),
+                )
+                if known in fitting:
+                    continue
+            texts = self._inspect(name, head, (key, value), fitting, self._parsed(header_of))
+            if not texts and known and None not in known:
+                remember(fitting, known, None)
+            for text in texts:
+                yield row, text
+
+    def find_in_value(self, name: str, cell: Cell, header_of: HeaderOf) -> list[str]:
+        """Return the wrong values in the head of an attribute: its whole value, or its empty container."""
+        return [text for _, text in self.find(name, (VALUE, None), [(None, cell)], header_of)]
+
+    def _parsed(self, header_of: HeaderOf) -> Callable[[bytes], Header]:
+        known = self._headers
+        return lambda name: known.get(name) or remember(known, name, decode_header(header_of(name)))
+
+    def _inspect(
+        self,
+        name: str,
+        head: Head,
+        row: tuple[Cell, Cell],
+        fitting: dict[Hashable, None],
+        header_of: Callable[[bytes], Header],
+    ) -> list[str]:
+        cells = [unpack(cell) if type(cell) is bytes else [cell, None] for cell in row]
+        if (named := self._outliner.named) is not None:
+            key, value = (Condensed(each, named, self._longest, header_of) for each in cells)
+            if key.kind is not None and value.kind is not None:
+                if (known := ("kinds", key.kind, value.kind)) in fitting:
+                    return []
+                if not self._texts(name, head, key.example(), value.example(), header_of):
+                    if len(cells[0]) + len(cells[1]) <= _MAX_CACHED_TOKENS:
+                        remember(fitting, known, None)
+                    return []
+        # Only the value itself tells how many of its parts are wrong.
+        key, value = (parse(each, header_of) for each in cells)
+        return self._texts(name, head, key, value, header_of)
+
+    def _texts(
+        self, name: str, head: Head, key: Any, value: Any, header_of: Callable[[bytes], Header]
+    ) -> list[str]:
+        if type(container := head[1]) is bytes:
+            value = holding(parse(unpack(container), header_of).header, key, value)
+        label = self._inspector.schema.attributes[name].label or name
+        found = self._inspector.misfits(value, self.types[name], label).values()
+        # The encoder and `SchemaGuard` judge the classes and fields that a schema lacks.
+        return [it.text for it in found if not (it.is_promotion or it.is_undeclared)]
+
+
+def _with_none_defaults(state: DeclaredState, schema: RowSchema, declared: Schema) -> Schema:
+    """Return `declared`, in which this code's ``name: str = None`` is read as ``name: str | None``."""
+    attributes = dict(declared.attributes)
+    for name, attribute in state.attributes.items():
+        if attribute.default is None and name in attributes:
+            attributes[name] = replace(attributes[name], type=(*attributes[name].type, "None"))
+    fields = {tag: dict(cls.fields) for tag, cls in declared.classes.items()}
+    for each in schema._replace(stored=declared).fields():
+        if each.field.default is None and (field := fields[each.tag].get(each.field.stored_name)):
+            fields[each.tag][each.field.stored_name] = replace(field, type=(*field.type, "None"))
+    classes = {tag: replace(cls, fields=fields[tag]) for tag, cls in declared.classes.items()}
+    return Schema(attributes, classes)
