@@ -16,6 +16,8 @@ from mosaik.state_machine.values.classes import Header
 _CONTAINERS: Final = frozenset[str]().union(*CONTAINERS.values())
 #: Their last part is not an item, but `maxlen` or the factory.
 _WITH_OPTION: Final = ("deque", "defaultdict")
+#: Hashing a kind recurses once for each level.
+_MAX_DEPTH: Final = 32
 
 
 def longest_tuple(schema: Schema) -> int:
@@ -34,7 +36,7 @@ class Condensed:
 
     Attributes:
         kind: The value's kind. Values of equal kinds fit the same types. It is None if the value holds one
-            object twice.
+            object twice, or is nested deeply.
     """
 
     def __init__(
@@ -79,7 +81,7 @@ class Condensed:
             elif kinds[at] is not list:
                 parts.append(kinds[at])
                 at += 1
-            elif len(tokens[at]) == 1:
+            elif len(tokens[at]) == 1 or len(stack) > _MAX_DEPTH:
                 return None
             else:
                 length, number = tokens[at]

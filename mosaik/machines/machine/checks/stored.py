@@ -4,8 +4,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.schema.subtyping import MAPPINGS
 from mosaik.state_machine.values.classes import Header
+from mosaik.state_machine.values.stream import unpack
 
 
 @dataclass(slots=True, eq=False)
@@ -22,6 +24,13 @@ class Stored:
         """Yield the keys and values of a mapping."""
         count = len(self.parts) // 2
         return zip(self.parts[:count], self.parts[count:], strict=False)
+
+
+def tokens_of(cell: Cell) -> list[Any]:
+    """Return the unpacked items of any cell. One that is not saved yet gives `...`, which fits every type."""
+    if type(cell) is not bytes:
+        return [cell, None]
+    return unpack(cell) if cell else [..., None]
 
 
 def parse(tokens: list[Any], header_of: Callable[[bytes], Header]) -> Any:

@@ -16,7 +16,7 @@ from mosaik.machines.machine.checks.condensed import Condensed, longest_tuple
 from mosaik.machines.machine.checks.difference import Head, HeaderOf
 from mosaik.machines.machine.checks.misfits import Inspector
 from mosaik.machines.machine.checks.outline import Outliner
-from mosaik.machines.machine.checks.stored import holding, parse
+from mosaik.machines.machine.checks.stored import holding, parse, tokens_of
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.rows.collection import Cell, split_key
@@ -79,23 +79,24 @@ class WrongValues:
             return
         if (fitting := self._fitting.get((name, head[1]))) is None:
             fitting = remember(self._fitting, (name, head[1]), {})
-        outline, named = self._outliner.outline, self._outliner.named
+        outline, named = self._outliner.outline, self._outliner.named or {}
+        of_key: Hashable
         for row in rows:
             key, value = row[-2], row[-1]
-            if type(key) is bytes and head[0] == INDEXED:
-                key = split_key(key)[1]
-            known: Any = None
-            if named is not None:
-                known = (
-                    outline(unpack(key)) if type(key) is bytes else (type(key), named.get(key)),
-                    outline(unpack(value))
-                    if type(value) is bytes
-                    else (type(value), named.get(value)),
-                )
-                if known in fitting:
-                    continue
-            texts = self._inspect(name, head, (key, value), fitting, self._parsed(header_of))
-            if not texts and known and None not in known:
+            if (of_key := type(key)) is bytes:
+                key = split_key(key)[1] if head[0] == INDEXED else key
+                of_key = outline(tokens_of(key))
+            elif key in named:
+                of_key = of_key, key
+            if (cls := type(value)) is bytes:
+                known = of_key, outline(tokens := unpack(value))
+            else:
+                tokens, known = [value, None], (of_key, (cls, value) if value in named else cls)
+            if known in fitting:
+                continue
+            cells = tokens_of(key), tokens
+            texts = self._inspect(name, head, cells, fitting, self._parsing(header_of))
+            if not texts and None not in known and self._outliner.named is not None:
                 remember(fitting, known, None)
             for text in texts:
                 yield row, text
@@ -104,7 +105,7 @@ class WrongValues:
         """Return the wrong values in the head of an attribute: its whole value, or its empty container."""
         return [text for _, text in self.find(name, (VALUE, None), [(None, cell)], header_of)]
 
-    def _parsed(self, header_of: HeaderOf) -> Callable[[bytes], Header]:
+    def _parsing(self, header_of: HeaderOf) -> Callable[[bytes], Header]:
         known = self._headers
         return lambda name: known.get(name) or remember(known, name, decode_header(header_of(name)))
 
@@ -112,11 +113,10 @@ class WrongValues:
         self,
         name: str,
         head: Head,
-        row: tuple[Cell, Cell],
+        cells: tuple[list[Any], list[Any]],
         fitting: dict[Hashable, None],
         header_of: Callable[[bytes], Header],
     ) -> list[str]:
-        cells = [unpack(cell) if type(cell) is bytes else [cell, None] for cell in row]
         if (named := self._outliner.named) is not None:
             key, value = (Condensed(each, named, self._longest, header_of) for each in cells)
             if key.kind is not None and value.kind is not None:
