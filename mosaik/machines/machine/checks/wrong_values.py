@@ -4,7 +4,7 @@ It reads cells, so it sees exactly what is stored, however the value got there. 
 only the first row of each is walked.
 
 Besides what a type checker accepts, a few things pass that work in practice: a similar container, an `int`
-for a `Decimal`, the text of a text enum's member, and None where the default is None.
+for a `Decimal`, the text of a text enum's member, and None where a field's default is None.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
@@ -18,7 +18,6 @@ from mosaik.machines.machine.checks.misfits import Inspector
 from mosaik.machines.machine.checks.outline import Outliner
 from mosaik.machines.machine.checks.stored import holding, parse, tokens_of
 from mosaik.machines.machine.declarations.row_schema import RowSchema
-from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import INDEXED, VALUE
 from mosaik.machines.schema.model import ANY, Alternative, Container, Schema
@@ -28,8 +27,6 @@ from mosaik.state_machine.values.stream import unpack
 
 #: A container may stand in for another of its family. Its items are still checked.
 _FAMILIES: Final = CONTAINERS["Sequence"], CONTAINERS["Set"], MAPPINGS
-#: The sum of no decimals is the integer 0.
-_FROM_INT: Final = "Decimal", "complex"
 #: The kind of a larger value is not cached, because it may be as large as the value.
 _MAX_CACHED_TOKENS: Final = 1024
 
@@ -42,7 +39,8 @@ class _Tolerant(Inspector):
             return each.name != "tuple" or len(value.parts) - (kind == "deque") == len(
                 each.arguments
             )
-        return (kind == "int" and each in _FROM_INT) or super()._allows(each, value, kind, tag)
+        # The sum of no decimals is the integer 0.
+        return (kind == "int" and each == "Decimal") or super()._allows(each, value, kind, tag)
 
 
 class WrongValues:
@@ -52,8 +50,8 @@ class WrongValues:
         types: The type of each attribute that can hold a wrong value. An index has only values of its source.
     """
 
-    def __init__(self, state: DeclaredState, schema: RowSchema, declared: Schema) -> None:
-        declared = _with_none_defaults(state, schema, declared)
+    def __init__(self, schema: RowSchema, declared: Schema) -> None:
+        declared = _with_none_defaults(schema, declared)
         self.types: Final = {
             name: each.type
             for name, each in declared.attributes.items()
@@ -141,15 +139,11 @@ class WrongValues:
         return [it.text for it in found if not (it.is_promotion or it.is_undeclared)]
 
 
-def _with_none_defaults(state: DeclaredState, schema: RowSchema, declared: Schema) -> Schema:
-    """Return `declared`, in which this code's ``name: str = None`` is read as ``name: str | None``."""
-    attributes = dict(declared.attributes)
-    for name, attribute in state.attributes.items():
-        if attribute.default is None and name in attributes:
-            attributes[name] = replace(attributes[name], type=(*attributes[name].type, "None"))
+def _with_none_defaults(schema: RowSchema, declared: Schema) -> Schema:
+    """Return `declared`, in which this code's field ``name: str = None`` is read as ``name: str | None``."""
     fields = {tag: dict(cls.fields) for tag, cls in declared.classes.items()}
     for each in schema._replace(stored=declared).fields():
         if each.field.default is None and (field := fields[each.tag].get(each.field.stored_name)):
             fields[each.tag][each.field.stored_name] = replace(field, type=(*field.type, "None"))
     classes = {tag: replace(cls, fields=fields[tag]) for tag, cls in declared.classes.items()}
-    return Schema(attributes, classes)
+    return Schema(declared.attributes, classes)

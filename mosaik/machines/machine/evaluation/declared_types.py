@@ -26,7 +26,7 @@ from mosaik.errors import CodecError
 from mosaik.machines.machine.checks.difference import Head
 from mosaik.machines.machine.checks.wrong_values import WrongValues
 from mosaik.machines.machine.declarations.row_schema import RowSchema
-from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
+from mosaik.machines.machine.declarations.state import Attribute
 from mosaik.machines.machine.evaluation.row_names import describe_key
 from mosaik.machines.machine.rows.collection import Cell, Row
 from mosaik.machines.machine.rows.store import DEFINE, DELETE, MOVE, PUT, VALUE, Change
@@ -64,16 +64,13 @@ class DeclaredTypes:
     `attributes` have the defaults that are in force.
     """
 
-    def __init__(
-        self, state: DeclaredState, schema: RowSchema, attributes: Mapping[str, Attribute]
-    ) -> None:
-        self._state: Final = state
+    def __init__(self, schema: RowSchema, attributes: Mapping[str, Attribute]) -> None:
         self._schema: Final = schema
         self._attributes: Final = attributes
 
     @cached_property
     def _wrong(self) -> WrongValues:
-        return WrongValues(self._state, self._schema, self._schema.code)
+        return WrongValues(self._schema, self._schema.code)
 
     def require(self, changes: list[Change], access: Access, opened: list[Elements]) -> None:
         """Raise `CodecError` if the `changes` of a command add a wrong value. `opened` are its containers."""
@@ -152,7 +149,6 @@ class DeclaredTypes:
 
 
 def require_no_more_wrong_values(
-    state: DeclaredState,
     schemas: tuple[RowSchema, RowSchema],
     accesses: tuple[Access, Access],
     attributes: Mapping[str, Attribute],
@@ -162,7 +158,7 @@ def require_no_more_wrong_values(
 
     `schemas` and `accesses` are those from before and after it. `attributes` have the earlier defaults.
     """
-    (old, new), (before, after) = (WrongValues(state, it, it.stored) for it in schemas), accesses
+    (old, new), (before, after) = (WrongValues(it, it.stored) for it in schemas), accesses
     keys, replaced = _touched(changes)
 
     def find(wrong: WrongValues, access: Access) -> Iterator[_Wrong]:
@@ -181,7 +177,7 @@ def require_no_more_wrong_values(
     found = Counter(each.text for each in chain(find(old, before), in_defaults()))
     if left.total() > found.total():
         culprit = next(it for it in find(new, after) if left[it.text] > found[it.text])
-        raise culprit.error(state.attributes, after, "Correct migrate() or the annotation")
+        raise culprit.error(attributes, after, "Correct migrate() or the annotation")
 
 
 def _touched(changes: list[Change]) -> tuple[dict[str, dict[Any, None]], set[str]]:

@@ -263,7 +263,7 @@ class Preparation:
             (self._old.schema, self._schema),
             state.attributes_with(self._defaults),
         )
-        require_no_more_wrong_values(state, schemas, accesses, attributes, self._effects.changes)
+        require_no_more_wrong_values(schemas, accesses, attributes, self._effects.changes)
 
     def _keep_only(self, indexes: Mapping[str, DeclaredIndex]) -> None:
         self._add(drop_obsolete(indexes, self._rows))

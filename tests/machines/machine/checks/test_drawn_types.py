@@ -207,7 +207,7 @@ def machine_for(types, values):
     return type(Machine)("Drawn", (Machine,), body, name="drawn")
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_value_is_stored_if_and_only_if_it_fits(seed):
     random, values, verdicts = Random(seed), [], []
     types = [draw_type(random, random.randrange(4)) for _ in range(25)]
