@@ -79,18 +79,21 @@ class WrongValues:
             fitting = remember(self._fitting, (name, head[1]), {})
         outline, named = self._outliner.outline, self._outliner.named or {}
         of_key: Hashable
+        of_value: Hashable
         for row in rows:
-            key, value = row[-2], row[-1]
-            if (of_key := type(key)) is bytes:
+            key: Cell = row[-2]
+            value: Cell = row[-1]
+            if type(key) is bytes:
                 key = split_key(key)[1] if head[0] == INDEXED else key
                 of_key = outline(tokens_of(key))
-            elif key in named:
-                of_key = of_key, key
-            if (cls := type(value)) is bytes:
-                known = of_key, outline(tokens := unpack(value))
             else:
-                tokens, known = [value, None], (of_key, (cls, value) if value in named else cls)
-            if known in fitting:
+                of_key = (type(key), key) if key in named else type(key)
+            if type(value) is bytes:
+                of_value = outline(tokens := unpack(value))
+            else:
+                tokens = [value, None]
+                of_value = (type(value), value) if value in named else type(value)
+            if (known := (of_key, of_value)) in fitting:
                 continue
             cells = tokens_of(key), tokens
             texts = self._inspect(name, head, cells, fitting, self._parsing(header_of))

@@ -198,9 +198,8 @@ def _earlier(
     """Yield all rows of an attribute, or those at `sort_keys`, without the writes of `opened` containers."""
     if (collection := access.rows.collections.get(name)) is None:
         return
-    overwritten: Mapping[Any, Row | None] = next(
-        (each.overwritten for each in opened if each.origin == name), {}
-    )
+    views = (each.overwritten for each in opened if each.origin == name)
+    overwritten = next(views, dict[Any, Row | None]())
     if sort_keys is None:
         for row in collection.after(None):
             access.check()

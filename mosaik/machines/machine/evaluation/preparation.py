@@ -6,8 +6,8 @@ The preparation changes a draft while commands wait. Its effects become visible 
 force. In order:
 
 1. The hooks run: `on_new_cluster` if a cluster has begun, and `migrate` for each new version.
-2. A `Transition` makes the rows fit the new schema. What `migrate` has stored is checked, and so are the calls
-   of timers and tasks.
+2. A `Transition` makes the rows fit the new schema. What `migrate` has stored is checked, and so are the
+   calls of timers and tasks.
 3. Small indexes are built. Sweeps are started for large ones, and for retired values in large attributes.
 """
 

@@ -6,7 +6,7 @@ The oracle `fits` judges Python objects by Python annotations, and uses nothing 
 from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum, StrEnum
 from functools import reduce
@@ -84,7 +84,7 @@ ATOMS = {
     bytes: [b"a"],
     Decimal: [Decimal(1)],
     date: [date(2030, 1, 1)],
-    datetime: [datetime(2030, 1, 1)],
+    datetime: [datetime(2030, 1, 1, tzinfo=UTC)],
     Status: [*Status],
     Size: [*Size],
 }
