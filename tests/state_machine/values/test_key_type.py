@@ -16,11 +16,13 @@ from pydantic import BaseModel
 
 from mosaik import ConfigError, DuplicateKey, IndexOf, Machine, Table, command
 from mosaik.errors import VersionNotInForce
+from mosaik.machines.machine.evaluation.declared_types import DeclaredTypes
 from mosaik.machines.machine.indexes import declaration
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, release
 from tests.machines.machine.evaluation.replicas import Replicas
+from tests.planting import skips
 
 
 class Status(Enum):
@@ -277,6 +279,7 @@ def test_misfit_in_an_indexed_field_fails_also_under_a_leader_that_lacks_the_ind
 
 def built_without_conversion(cents: str) -> Any:
     with pytest.MonkeyPatch.context() as patch:
+        skips(DeclaredTypes.require).plant(patch)
         patch.setattr(declaration, "text_of", str)
         patch.setattr(KeyType, "key", unconverted)
         harness: Any = MachineHarness(earlier := release(BY_CENTS))
