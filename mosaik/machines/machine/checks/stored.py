@@ -4,7 +4,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from mosaik.machines.machine.rows.collection import Cell
+from mosaik.machines.schema.subtyping import MAPPINGS
 from mosaik.state_machine.values.classes import Header
+from mosaik.state_machine.values.stream import unpack
 
 
 @dataclass(slots=True, eq=False)
@@ -21,6 +24,13 @@ class Stored:
         """Yield the keys and values of a mapping."""
         count = len(self.parts) // 2
         return zip(self.parts[:count], self.parts[count:], strict=False)
+
+
+def tokens_of(cell: Cell) -> list[Any]:
+    """Return the unpacked items of any cell. One that is not saved yet gives `...`, which fits every type."""
+    if type(cell) is not bytes:
+        return [cell, None]
+    return unpack(cell) if cell else [..., None]
 
 
 def parse(tokens: list[Any], header_of: Callable[[bytes], Header]) -> Any:
@@ -59,3 +69,12 @@ def header_ids(tokens: list[Any]) -> list[bytes]:
     if tokens[-1] is not None:
         return tokens[-1:]
     return [it[-1] for it in tokens if it.__class__ is list and it[-1].__class__ is bytes]
+
+
+def holding(container: Header, key: Any, value: Any) -> Stored:
+    """Wrap one row in a container of its own, so that it can be checked against the attribute's type."""
+    if container.name == "deque":
+        return Stored(container, [value, None])
+    if container.name == "defaultdict":
+        return Stored(container, [key, value, None])
+    return Stored(container, [key, value] if container.name in MAPPINGS else [key])
