@@ -139,9 +139,8 @@ class DeclaredTypes:
                 return each
             rows = _earlier(each.name, access, opened, [each.sort_key])
             earlier = _in_rows(self._wrong, each.name, access.rows.heads[each.name], rows, access)
-            with suppress(
-                TypeError
-            ):  # The earlier container may have had another kind of sort key.
+            # The earlier container may have had another kind of sort key.
+            with suppress(TypeError):
                 if any(it.text == each.text for it in earlier):
                     continue
             return each
