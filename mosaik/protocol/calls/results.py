@@ -113,12 +113,12 @@ class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
     # back to the error, and that cycle would keep the command until the next garbage collection.
 
     @property
-    def send(self) -> Callable[[Any], Any]:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+    def send(self) -> Callable[[Any], Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Advance one step when a task runs this object as its coroutine."""
         return self.__await__().send
 
     @property
-    def throw(self) -> Callable[..., Any]:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+    def throw(self) -> Callable[..., Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Raise an exception in the task that runs this object. The operation continues."""
         self._is_dismissed = True
         return self.__await__().throw

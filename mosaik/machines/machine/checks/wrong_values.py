@@ -78,8 +78,8 @@ class WrongValues:
         if (fitting := self._fitting.get((name, head[1]))) is None:
             fitting = remember(self._fitting, (name, head[1]), {})
         outline, named = self._outliner.outline, self._outliner.named or {}
-        of_key: Hashable
-        of_value: Hashable
+        of_key: Any
+        of_value: Any
         for row in rows:
             key: Cell = row[-2]
             value: Cell = row[-1]
