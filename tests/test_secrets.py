@@ -31,9 +31,11 @@ from mosaik.admin.state import StateReader
 from mosaik.cli import main
 from mosaik.coordination import watch
 from mosaik.machines import register_type
+from mosaik.machines.machine.evaluation.declared_types import DeclaredTypes
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error, server_sent_events
 from tests.client.settings import OVER_TLS
+from tests.planting import skips
 from tests.support.fakes import KEY
 from tests.support.members import Members
 
@@ -265,6 +267,8 @@ async def test_no_output_shows_a_secret_from_any_kind_of_place(
         '[group]\nkey_file = "group.key"\nmachine = "bank:Bank"\n'
     )
     group = await member.start(machine=Bank, storage="sqlite")
+    # Earlier releases have stored plain texts where a secret is declared.
+    skips(DeclaredTypes.require).plant(monkeypatch)
     await run("execute fill")
     await group.execute(Bank.add(1, login_for("argument")))
     packed = [Packed(text("argument"), login_for("nested-argument"))]

@@ -17,6 +17,7 @@ Only code that shows values calls this package. Commands, queries and watches ca
 from mosaik.encoding.masking.annotated import declared as declared
 from mosaik.encoding.masking.annotated import excluded_fields as excluded_fields
 from mosaik.encoding.masking.annotated import is_secret_class as is_secret_class
+from mosaik.encoding.masking.errors import failed_fields as failed_fields
 from mosaik.encoding.masking.errors import masked_error as masked_error
 from mosaik.encoding.masking.errors import masked_text as masked_text
 from mosaik.encoding.masking.walk import MASK as MASK

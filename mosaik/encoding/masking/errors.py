@@ -22,6 +22,13 @@ def masked_text(error: BaseException) -> str:
     return "; ".join(": ".join([*map(str, each["loc"]), each["msg"]]) for each in failed.errors())
 
 
+def failed_fields(error: BaseException) -> list[str]:
+    """Return the outermost field or key of each failure in a Pydantic validation error."""
+    failed: Any = error
+    failures: list[Any] = failed.errors() if _quotes_input(error) else []
+    return [str(name) for each in failures for name in each["loc"][:1]]
+
+
 def masked_error(error: BaseException | None) -> BaseException | None:
     """Return a version of an error that is safe to log.
 

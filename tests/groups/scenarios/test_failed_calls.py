@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 import pytest
 
 from mosaik import Digest, blocking
-from mosaik.client import dispatcher
+from mosaik.client.dispatch import intake
 from mosaik.errors import ImportStopped, Offline, OutcomeUnknown
 from mosaik.machines import StateMachine
 from tests.groups.lagging import hold_applying
@@ -70,7 +70,7 @@ def without_collector():
 
 @pytest.mark.parametrize("caller", ["member", "client"])
 async def test_failed_calls_free_their_commands(members, monkeypatch, caller):
-    monkeypatch.setattr(dispatcher, "MAX_CALL_BYTES", 8 * SIZE)
+    monkeypatch.setattr(intake, "MAX_CALL_BYTES", 8 * SIZE)
     member = await members.start(SERVING, machine=Orders, consensus={"max_pending_bytes": 8 * SIZE})
     uploads = Uploads()
 

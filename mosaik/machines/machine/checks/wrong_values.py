@@ -4,7 +4,7 @@ It reads cells, so it sees exactly what is stored, however the value got there. 
 only the first row of each is walked.
 
 Besides what a type checker accepts, a few things pass that work in practice: a similar container, an `int`
-for a `Decimal`, the text of a text enum's member, and None where a field's default is None.
+for a `Decimal`, the text of a text enum's member, and a field's own default, such as None.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
@@ -12,15 +12,24 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik.encoding.size import ATOMS
 from mosaik.machines.machine.checks.condensed import Condensed, longest_tuple
 from mosaik.machines.machine.checks.difference import Head, HeaderOf
-from mosaik.machines.machine.checks.misfits import Inspector
+from mosaik.machines.machine.checks.misfits import Inspector, Misfits, Pending
 from mosaik.machines.machine.checks.outline import Outliner
-from mosaik.machines.machine.checks.stored import holding, parse, tokens_of
+from mosaik.machines.machine.checks.stored import Stored, holding, parse, tokens_of
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import INDEXED, VALUE
-from mosaik.machines.schema.model import ANY, Alternative, Container, Schema
+from mosaik.machines.schema.model import (
+    ANY,
+    Alternative,
+    ClassKind,
+    Constant,
+    Container,
+    Reference,
+    Schema,
+)
 from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.state_machine.values.classes import Header, decode_header, remember
 from mosaik.state_machine.values.stream import unpack
@@ -29,6 +38,8 @@ from mosaik.state_machine.values.stream import unpack
 _FAMILIES: Final = CONTAINERS["Sequence"], CONTAINERS["Set"], MAPPINGS
 #: The kind of a larger value is not cached, because it may be as large as the value.
 _MAX_CACHED_TOKENS: Final = 1024
+#: The annotation of a `Counter` names only its keys. It can count in any kind of number.
+_COUNTS: Final = "Decimal", "float", "int"
 
 
 class _Tolerant(Inspector):
@@ -36,11 +47,21 @@ class _Tolerant(Inspector):
         if isinstance(each, Container) and kind:
             if not any(kind in it and CONTAINERS[each.name] <= it for it in _FAMILIES):
                 return False
-            return each.name != "tuple" or len(value.parts) - (kind == "deque") == len(
-                each.arguments
-            )
+            length = len(value.parts) - (kind == "deque")
+            return each.name != "tuple" or length == len(each.arguments)
         # The sum of no decimals is the integer 0.
         return (kind == "int" and each == "Decimal") or super()._allows(each, value, kind, tag)
+
+    def _items(
+        self, value: Stored, of: Alternative, path: str, found: Misfits
+    ) -> Iterator[Pending]:
+        if value.header.name == "Counter" and isinstance(of, Container) and ANY in of.arguments[-1]:
+            # A registered class, such as `Fraction`, may be a number too.
+            registered = (
+                it for it, cls in self.schema.classes.items() if cls.kind is ClassKind.OPAQUE
+            )
+            of = replace(of, arguments=(of.arguments[0], (*_COUNTS, *map(Reference, registered))))
+        return super()._items(value, of, path, found)
 
 
 class WrongValues:
@@ -51,7 +72,7 @@ class WrongValues:
     """
 
     def __init__(self, schema: RowSchema, declared: Schema) -> None:
-        declared = _with_none_defaults(schema, declared)
+        declared = _with_defaults(schema, declared)
         self.types: Final = {
             name: each.type
             for name, each in declared.attributes.items()
@@ -142,11 +163,19 @@ class WrongValues:
         return [it.text for it in found if not (it.is_promotion or it.is_undeclared)]
 
 
-def _with_none_defaults(schema: RowSchema, declared: Schema) -> Schema:
-    """Return `declared`, in which this code's field ``name: str = None`` is read as ``name: str | None``."""
+def _with_defaults(schema: RowSchema, declared: Schema) -> Schema:
+    """Return `declared`, in which each field also allows its default, as in ``name: str = None``.
+
+    Pydantic does not validate a default either, so ``url: HttpUrl = "https://..."`` is common.
+    """
+    inspector = _Tolerant(declared, {}, declared, converts=True)
     fields = {tag: dict(cls.fields) for tag, cls in declared.classes.items()}
     for each in schema._replace(stored=declared).fields():
-        if each.field.default is None and (field := fields[each.tag].get(each.field.stored_name)):
-            fields[each.tag][each.field.stored_name] = replace(field, type=(*field.type, "None"))
+        name, default = each.field.stored_name, each.field.default
+        if type(default) not in ATOMS or not (field := fields[each.tag].get(name)):
+            continue
+        if not all(it.is_promotion for it in inspector.misfits(default, field.type, "").values()):
+            own = "None" if default is None else Constant(type(default).__name__, repr(default))
+            fields[each.tag][name] = replace(field, type=(*field.type, own))
     classes = {tag: replace(cls, fields=fields[tag]) for tag, cls in declared.classes.items()}
     return Schema(declared.attributes, classes)
