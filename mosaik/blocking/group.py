@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeVar, overload
 
+from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Executing, Handle, call, read, waits
 from mosaik.blocking.limits import Failure, query_failure, write_failure
 from mosaik.groups import group as aio
@@ -160,26 +161,54 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
         return When(read(self, lambda group: group.when()), timeout=timeout)
 
     @overload
-    def query(self, query: Returning[Q, T], consistency: Consistency = ...) -> T: ...
+    def query(
+        self,
+        query: Returning[Q, T],
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
+    ) -> T: ...
     @overload
-    def query(self, query: Q, consistency: Consistency = ...) -> R: ...
-    def query(self, query: Any, consistency: Consistency = Consistency.STRONG) -> Any:
-        """Run a read-only query on this node's state machine."""
-        limit = self._limit(query_failure, query=query)
-        return call(self, lambda group: group.query(query, consistency), limit=limit)
+    def query(
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+    ) -> R: ...
+    def query(
+        self,
+        query: Any,
+        consistency: Consistency = Consistency.STRONG,
+        *,
+        timeout: Seconds | None = None,
+    ) -> Any:
+        """Run a read-only query on this node's state machine; see `mosaik.Group.query`."""
+        limit = self._limit(query_failure, timeout, query=query)
+        return call(
+            self, lambda group: group.query(query, consistency, timeout=timeout), limit=limit
+        )
 
     @overload
     def query_at(
-        self, query: Returning[Q, T], consistency: Consistency = ...
+        self,
+        query: Returning[Q, T],
+        consistency: Consistency = ...,
+        *,
+        timeout: Seconds | None = ...,
     ) -> QueryResultAt[T]: ...
     @overload
-    def query_at(self, query: Q, consistency: Consistency = ...) -> QueryResultAt[R]: ...
     def query_at(
-        self, query: Any, consistency: Consistency = Consistency.STRONG
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+    ) -> QueryResultAt[R]: ...
+    def query_at(
+        self,
+        query: Any,
+        consistency: Consistency = Consistency.STRONG,
+        *,
+        timeout: Seconds | None = None,
     ) -> QueryResultAt[Any]:
         """Run a query like `query`, and also return the log index of the state that it read.
 
         The returned object has the query's result in ``.result``, and the index in ``.state_position``.
         """
-        limit = self._limit(query_failure, query=query)
-        return call(self, lambda group: group.query_at(query, consistency), limit=limit)
+        limit = self._limit(query_failure, timeout, query=query)
+        return call(
+            self, lambda group: group.query_at(query, consistency, timeout=timeout), limit=limit
+        )

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.immutable import require_immutable_member
+from mosaik.machines.machine.declarations.local import watch_local
 from mosaik.machines.machine.declarations.running import is_running
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
 
@@ -29,11 +30,15 @@ class MachineMeta(_Base):
                 if not replaces_method(cls, name, value):
                     require_immutable_member(f"{cls.__name__}.{name}", value)
             super().__setattr__(name, value)
+            if _is_local(cls, name):
+                watch_local(cls, name)
 
         def __delattr__(cls, name: str) -> None:
             if _is_setting(cls, name):
                 _require_changeable(cls, name)
             super().__delattr__(name)
+            if _is_local(cls, name):
+                watch_local(cls, name)
 
 
 def is_internal(name: str) -> bool:
@@ -51,6 +56,11 @@ def _is_setting(cls: Any, name: str) -> bool:  # pyright: ignore[reportUnusedFun
     # The class has no definition while its class statement runs.
     definition = cls.__dict__.get("_Machine__definition")
     return definition is not None and not is_internal(name) and name not in definition.local
+
+
+def _is_local(cls: Any, name: str) -> bool:  # pyright: ignore[reportUnusedFunction]  # see above
+    definition = cls.__dict__.get("_Machine__definition")
+    return definition is not None and name in definition.local
 
 
 def _require_changeable(cls: type, name: str) -> None:  # pyright: ignore[reportUnusedFunction]  # see above

@@ -4,10 +4,10 @@ from typing import Any
 
 import msgspec
 
-from mosaik.errors import CodecError
+from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.protocol.calls.results import result_unreadable
 from mosaik.state_machine.protocol.returned import ReturnedReader
-from mosaik.state_machine.values.result_codec import is_error
+from mosaik.state_machine.values.result_codec import ResultCodec, is_error
 
 
 class EncodedAnswer(msgspec.Struct, frozen=True, gc=False):
@@ -33,3 +33,11 @@ class EncodedResult(msgspec.Struct, frozen=True, gc=False):
         except CodecError as error:
             reason = f"this code cannot read its result: {error}"
             return result_unreadable(self.index, reason, is_rejected=is_error(self.encoded))
+
+
+def unsendable(codec: ResultCodec, result: Any, limit: int = 0) -> CodecError:
+    """Return the error that a client gets for a result that ``codec`` could not encode."""
+    problem = codec.find_problem(result, "result", limit)
+    if isinstance(problem, FrameTooLarge):
+        return FrameTooLarge(f"the {problem}. Read it in parts")
+    return CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")

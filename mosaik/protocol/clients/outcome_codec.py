@@ -9,7 +9,7 @@ from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError, ResultUnavailable
 from mosaik.primitives.machine_spec import MachineSpec
-from mosaik.protocol.calls.encoded_result import EncodedAnswer, EncodedResult
+from mosaik.protocol.calls.encoded_result import EncodedAnswer, EncodedResult, unsendable
 from mosaik.protocol.clients.wire import MAX_PAYLOAD
 from mosaik.state_machine.protocol.calls import text_of
 from mosaik.state_machine.protocol.internals import internals_of, result_codec_of
@@ -77,10 +77,7 @@ class OutcomeCodec:
         if not data:
             if isinstance(result, ResultUnavailable):  # The replica could not even copy it.
                 raise CodecError(str(result.__cause__))
-            problem = self._results.find_problem(result, "result", limit)
-            if isinstance(problem, FrameTooLarge):
-                raise FrameTooLarge(f"the {problem}. Read it in parts")
-            raise CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")
+            raise unsendable(self._results, result, limit)
         if len(data) > limit:
             raise FrameTooLarge(
                 f"the result takes {len(data)} bytes; the limit is {limit}. Read it in parts"

@@ -147,7 +147,7 @@ class HarnessGroup:
     async def execute(self, command: Any, **_: object) -> Any:
         return self._execute(command)
 
-    async def query(self, query: Any, consistency: object = None) -> Any:
+    async def query(self, query: Any, consistency: object = None, **_: object) -> Any:
         return self._query(query)
 
     async def purge(self, *, backups: bool = False) -> PurgeReport:

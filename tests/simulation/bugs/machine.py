@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from mosaik.consensus import Consensus, Submit
 from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
+from mosaik.machines.machine.evaluation.queries import _ForkedRows
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.replication.executor import EffectsExecutor
@@ -146,6 +147,18 @@ def query_reads_the_tip(patch: pytest.MonkeyPatch) -> None:
             return query(gate, request, **options)
 
     patch.setattr(VersionGate, "query", query_tip)
+
+
+@machine_bug(Property.COMMITTED_RUNS, seeds=3)
+def long_query_has_no_fork(patch: pytest.MonkeyPatch) -> None:
+    """It sees commands that were applied after the index that it reports."""
+    answer = _ForkedRows.answer
+
+    def answer_from_latest(fork, *arguments):
+        fork._rows = fork._runner.fork_applied()
+        return answer(fork, *arguments)
+
+    patch.setattr(_ForkedRows, "answer", answer_from_latest)
 
 
 @machine_bug(Property.ADMITTED_RUN, seeds=3)

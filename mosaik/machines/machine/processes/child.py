@@ -103,8 +103,10 @@ class _Group:
         self._calls: Final = calls
         self._turn: Final = RLock()
 
-    def query(self, query: object, consistency: object = None) -> Any:
-        return self._call(self._calls.encode_query(query, consistency), query)
+    def query(
+        self, query: object, consistency: object = None, *, timeout: Seconds | None = None
+    ) -> Any:
+        return self._call(self._calls.encode_query(query, consistency, timeout), query)
 
     def execute(
         self,

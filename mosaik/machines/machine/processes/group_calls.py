@@ -44,8 +44,11 @@ class GroupCalls:
             payload, is_query=False, options={"timeout": limit, "idempotency_key": key}
         )
 
-    def encode_query(self, query: object, consistency: object) -> GroupCall:
-        options = {} if consistency is None else {"consistency": consistency}
+    def encode_query(
+        self, query: object, consistency: object, timeout: Seconds | None
+    ) -> GroupCall:
+        options: dict[str, Any] = {} if consistency is None else {"consistency": consistency}
+        options["timeout"] = None if timeout is None else seconds("timeout", timeout)
         return GroupCall(self._queries.encode_checked(query), is_query=True, options=options)
 
     def decode_reply(self, reply: GroupReply, request: object) -> Any:

@@ -114,10 +114,16 @@ class ThreadGroup:
         """This node's name, as operators see it."""
         return self._group.node_name
 
-    def query(self, query: Query[T], consistency: Consistency | None = None) -> T:
+    def query(
+        self,
+        query: Query[T],
+        consistency: Consistency | None = None,
+        *,
+        timeout: Seconds | None = None,
+    ) -> T:
         """Run a query as `mosaik.Group.query` does, and block until it returns."""
         options = () if consistency is None else (consistency,)
-        return self._wait(lambda: self._group.query(query, *options))
+        return self._wait(lambda: self._group.query(query, *options, timeout=timeout))
 
     def execute(
         self,

@@ -30,6 +30,7 @@ from mosaik.replica.apply.versions.deferral import QueryDeferred
 from mosaik.services.server.calls.served import ServedGroup
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.error_site import ErrorSite, is_unexpected
+from mosaik.state_machine.protocol.long_queries import QueryIsLong
 
 #: No step runs while the link holds this many unsent bytes.
 MAX_BACKLOG: Final = 1024 * 1024
@@ -112,6 +113,8 @@ class Outbox:
                     break
         except (KeyboardInterrupt, SystemExit):
             raise  # These are meant for the process.
+        except QueryIsLong:  # It is answered later.
+            done = len(encoded) + 1
         except BaseException as error:  # noqa: BLE001 - the client receives the error
             self.fail(ids[len(encoded)], error, indices[len(encoded)])
             is_bad_result = produced > len(encoded)

@@ -6,7 +6,8 @@ that the client has already seen. That is why a client's reads never go back in 
 of its term (a *witness*), or a read lease, saves the barrier its heartbeat to the other members.
 
 Once a query has been slow, queries leave the steps and wait in the `QueryScheduler`, so that they hold up
-neither this client's commands nor those of others. The client cancels those that it no longer awaits.
+neither this client's commands nor those of others. A long query of a `Machine` leaves them for a thread
+(`LongQueries`). The client cancels those of both kinds that it no longer awaits.
 """
 
 import asyncio
@@ -20,12 +21,15 @@ from typing import Any, Final
 from mosaik.errors import PermissionDenied
 from mosaik.primitives.access import Caller
 from mosaik.protocol.clients.wire import Outcome, Requests
+from mosaik.replica.apply.versions.deferral import QueryDeferred
+from mosaik.replica.requests.long_queries import OUTDATED, LongQuery
 from mosaik.replica.requests.scheduler import WaitingQuery, scheduler_of
 from mosaik.replica.turns import FAST
 from mosaik.services.server.admission import authorize, report_if_denied
 from mosaik.services.server.calls.outbox import Outbox
 from mosaik.services.server.calls.served import ServedGroup
 from mosaik.services.server.calls.steps import STEP_CALLS, Steps
+from mosaik.state_machine.protocol.long_queries import QueryIsLong
 from mosaik.transport.contract import Link
 
 #: The largest query that is decoded only to learn its method, in bytes.
@@ -40,6 +44,7 @@ class ClientQueries:
 
     Attributes:
         waiting: The queries that wait in the scheduler, by their ids.
+        long: The queries that run on a thread or wait for one, by their ids.
     """
 
     def __init__(
@@ -65,6 +70,7 @@ class ClientQueries:
         self._run = run
         self._scheduler = scheduler_of(asyncio.get_running_loop())
         self.waiting: Final[dict[int, WaitingQuery]] = {}
+        self.long: Final[dict[int, LongQuery]] = {}
         #: The id of the query whose turn it is.
         self._turn: int | None = None
         self._latest_method: type = object
@@ -205,11 +211,29 @@ class ClientQueries:
             self._steps.schedule()
 
     def cancel(self, ids: list[int]) -> None:
-        """Withdraw those of the calls that wait in the scheduler, and answer that they were not served."""
+        """Withdraw those of the calls that are `waiting` or `long`, and answer that they were not served."""
         for id_ in ids:
             if (query := self.waiting.pop(id_, None)) is not None:
                 self._scheduler.withdraw(query)
-                self._steps.append((self._outbox.reply, (id_, Outcome.NOT_SERVED)))
+            elif (job := self.long.pop(id_, None)) is not None:
+                job.answer.cancel()
+            else:
+                continue
+            self._steps.append((self._outbox.reply, (id_, Outcome.NOT_SERVED)))
+
+    def _finish_long(self, id_: int, job: LongQuery, answer: asyncio.Future[Any]) -> None:
+        def results() -> Iterator[Any]:
+            if isinstance(error := answer.exception(), PermissionDenied):
+                report_if_denied(self._group.running, error)
+            if job.is_outdated:  # The client would decode the result with the next schema.
+                raise QueryDeferred(OUTDATED)
+            yield answer.result().result
+
+        if self.long.get(id_) is job:  # Otherwise it was cancelled.
+            del self.long[id_]
+            self._outbox.succeed_all(
+                [id_], results(), [job.index], inf, lambda: job.query.__class__
+            )
 
     def _results(self, ids: list[int], payloads: list[bytes]) -> Iterator[Any]:
         """Yield the result of each query. A query runs only when the caller asks for its result."""
@@ -230,6 +254,11 @@ class ClientQueries:
             except PermissionDenied as error:
                 report_if_denied(self._group.running, error)
                 raise
+            except QueryIsLong:
+                job = self._requests.long_queries.start(query, is_remote=True, caller=name)
+                self.long[ids[at]] = job
+                self._steps.add_when_done(job.answer, partial(self._finish_long, ids[at], job))
+                raise
             yield result
 
     def _latest(self) -> type:
@@ -237,6 +266,8 @@ class ClientQueries:
         return self._latest_method
 
     def release(self) -> None:
-        """Drop the waiting queries, because the link has closed."""
+        """Drop the unanswered queries, because the link has closed."""
+        while self.long:
+            self.long.popitem()[1].answer.cancel()
         self.waiting.clear()
         self._scheduler.forget(self)
