@@ -699,10 +699,11 @@ class CommandFailed(MosaikError):
 
 
 class TimeLimitExceeded(CommandFailed):
-    """A command or query of a `Machine` ran for too long. It had no effect.
+    """A command or query of a `Machine` would block its member for too long. It had no effect.
 
-    The limit is a quarter of ``election_timeout`` in CPU time, and at least 0.1 seconds. Touch fewer
-    rows per call, as with `Table.range`, or raise the timeout with `Group.reconfigure`.
+    A command may take a quarter of ``election_timeout`` in CPU time, and at least 0.1 seconds. Touch fewer
+    rows per call, as with `Table.range`, or raise the timeout with `Group.reconfigure`. A query has that
+    limit only if it touches a `Local` attribute. Otherwise it gets this error if it gathers too much.
 
     With any machine, a client also gets this error for a query that blocks the members for so long that
     they seem to be down.
