@@ -6,7 +6,7 @@ from typing import Any, NoReturn
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.views.elements import ITEMS, Elements
 from mosaik.machines.machine.views.mappings import TableView
-from mosaik.state_machine.values.keys import TIMES
+from mosaik.state_machine.values.keys import END, TIMES
 
 
 def write_refusal(where: str) -> ConfigError:
@@ -42,6 +42,10 @@ class IndexView(TableView):
         self._refresh()
         return super().range(**conditions)
 
+    def count(self, **conditions: Any) -> int:
+        self._refresh()
+        return super().count(**conditions)
+
     def _incomparable(self, before: bytes, kind: str) -> list[tuple[str, bytes]]:
         """Return the keys that cannot be compared with a range's bound, but only if the bound is a time.
 
@@ -49,8 +53,13 @@ class IndexView(TableView):
         """
         return super()._incomparable(before, kind) if kind in TIMES else []
 
-    def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
-        return self._elements.frozen().iterate(ITEMS, reverse, "", low, high)
+    def _between(
+        self, low: bytes, high: bytes, reverse: bool, limit: int | None
+    ) -> Iterator[tuple[Any, Any]]:
+        # The limit becomes a bound, so that one page of a large index needs only a small copy.
+        if limit is not None and (beyond := self._sort_key_at(low, high, limit, reverse)):
+            low, high = (beyond + END, high) if reverse else (low, beyond)
+        return self._elements.frozen(low, high).iterate(ITEMS, reverse, "", low, high)
 
     def _refuse(self, *_arguments: Any, **_named: Any) -> NoReturn:
         raise write_refusal(self._elements.where)

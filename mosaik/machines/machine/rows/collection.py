@@ -6,6 +6,9 @@ A row has a *sort key*, a key and a value. Rows are sorted by sort key, and kept
 leaf has one list per column, so scans and snapshots handle a whole leaf in one call. A deletion leaves
 nothing behind: an empty leaf is removed, and a sparse one is joined with a neighbour that has room.
 
+A list beside the leaves has the number of rows in each. Adding up a part of that list counts a range or skips
+an offset, a few nanoseconds for each leaf. Running totals would be faster, but each write would change many.
+
 A *fork* is a copy of a collection that shares all leaves with the original. Each side copies a leaf before it
 first writes to it. A shared leaf thus never changes, and the two sides may be used by different threads.
 
@@ -18,7 +21,7 @@ from the garbage collector, which would otherwise visit every row in each full c
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import compress
 from operator import length_hint, not_
 from typing import Any, Final, Protocol
@@ -40,6 +43,8 @@ _LEAF_ROWS: Final = 256
 SPARSE: Final = 1 / 3
 #: The fraction that two leaves may fill when they are joined. A fuller one would soon be split again.
 JOINED: Final = 3 / 4
+#: How many leaves a search for an offset passes at once.
+_STRIDE: Final = 64
 #: A prime, because integer keys are their own hashes and often have a common factor.
 _SHARDS: Final = 1021
 _NO_SHARD: Final[dict[Cell, Any]] = {}
@@ -110,21 +115,30 @@ class Collection:
         self._leaves: list[Leaf] = [_Leaf(self._owner, [], [], [])]
         #: The lowest sort key that belongs in each leaf but the first.
         self._bounds: list[Any] = []
+        #: The number of rows in each leaf.
+        self._counts = [0]
         self._shards: dict[int, dict[Cell, Any]] = {}
         self._own_shards: dict[int, dict[Cell, Any]] = {}
 
-    def fork(self) -> "Collection":
+    def fork(self, low: Any = None, high: Any = None) -> "Collection":
+        """Return a copy, in a time that depends on the number of leaves.
+
+        With `low` or `high`, the copy takes only the leaves of that range, and serves only to read the range.
+        """
         fork = Collection(is_indexed=self.is_indexed)
-        self._share_with(fork)
+        self._share_with(fork, low, high)
         return fork
 
-    def _share_with(self, fork: "Collection") -> None:
+    def _share_with(self, fork: "Collection", low: Any = None, high: Any = None) -> None:
+        first = 0 if low is None else bisect_right(self._bounds, low)
+        last = len(self._bounds) if high is None else bisect_left(self._bounds, high, first)
         fork.count = self.count
         fork.length = self.length
         fork.has_encoded_keys = self.has_encoded_keys
         fork.has_encoded_values = self.has_encoded_values
-        fork._leaves = self._leaves.copy()
-        fork._bounds = self._bounds.copy()
+        fork._leaves = self._leaves[first : last + 1]
+        fork._bounds = self._bounds[first:last]
+        fork._counts = self._counts[first : last + 1]
         fork._shards = self._shards.copy()
         self._owner = object()
         self._own_shards = {}
@@ -142,6 +156,7 @@ class Collection:
             _Leaf(None, it.sort_keys, it.keys, [None] * len(it.keys)) for it in self._leaves
         ]
         fork._bounds = self._bounds.copy()
+        fork._counts = self._counts.copy()
         self._owner = object()
         return fork
 
@@ -218,15 +233,48 @@ class Collection:
             is_new = map(not_, map(known.__contains__, _cell_ids(leaf)))
             yield from compress(zip(leaf.sort_keys, leaf.keys, leaf.values, strict=True), is_new)
 
-    def count_between(self, low: Any, high: Any) -> int:
-        """Count the rows with `low` <= sort key < `high`, without visiting them. Requires `low` < `high`."""
-        leaves = self._leaves[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
-        before_last = sum(len(leaf.sort_keys) for leaf in leaves[:-1])
+    def count_between(self, low: Any, high: Any, check: Callable[[], None] = lambda: None) -> int:
+        """Count the rows with `low` <= sort key < `high`, without visiting them.
+
+        `check` is called before each read from the disk that only serves to count, and may raise.
+        """
+        if low >= high:
+            return 0
+        first, last = bisect_right(self._bounds, low), bisect_left(self._bounds, high)
         return (
-            before_last
-            + bisect_left(leaves[-1].sort_keys, high)
-            - bisect_left(leaves[0].sort_keys, low)
+            bisect_left(self._leaves[last].sort_keys, high)
+            - bisect_left(self._leaves[first].sort_keys, low)
+            + self._count_leaves(slice(first, last), check)
         )
+
+    def sort_key_at(
+        self, low: Any, high: Any, offset: int, reverse: bool, check: Callable[[], None]
+    ) -> Any:
+        """Return the sort key that `scan` yields after `offset` others, or None if the range has too few.
+
+        The skipped rows are not visited. See `count_between` for `check`.
+        """
+        if low >= high:
+            return None
+        first, last = bisect_right(self._bounds, low), bisect_left(self._bounds, high)
+        # From here on, the offset counts from the outer edge of the leaves that are left.
+        edge = self._leaves[last if reverse else first].sort_keys
+        offset += len(edge) - bisect_left(edge, high) if reverse else bisect_left(edge, low)
+        for stride in _STRIDE, 1:
+            while stride <= min(last - first, offset):
+                start = last + 1 - stride if reverse else first
+                if (passed := self._count_leaves(slice(start, start + stride), check)) > offset:
+                    break
+                offset -= passed
+                first, last = (first, last - stride) if reverse else (first + stride, last)
+        sort_keys = self._leaves[last if reverse else first].sort_keys
+        if offset >= len(sort_keys):
+            return None
+        sort_key = sort_keys[-1 - offset if reverse else offset]
+        return sort_key if low <= sort_key < high else None
+
+    def _count_leaves(self, part: slice, check: Callable[[], None]) -> int:
+        return sum(self._counts[part])
 
     def estimate_between(self, low: Any, high: Any) -> int:
         """Count the rows with `low` <= sort key < `high`.
@@ -272,7 +320,8 @@ class Collection:
         self.length += length_hint(key) + length_hint(value)
         if self.is_indexed:
             self._index(key, sort_key)
-        if len(leaf.sort_keys) > _LEAF_ROWS:
+        self._counts[number] = rows = len(leaf.sort_keys)
+        if rows > _LEAF_ROWS:
             self._split(number, at)
 
     def _split(self, number: int, at: int) -> None:
@@ -283,6 +332,7 @@ class Collection:
         del leaf.sort_keys[cut:], leaf.keys[cut:], leaf.values[cut:]
         self._leaves.insert(number + 1, upper)
         self._bounds.insert(number, upper.sort_keys[0])
+        self._counts[number : number + 1] = cut, len(upper.sort_keys)
 
     def delete(self, sort_key: Any) -> Row | None:
         """Remove and return the row at a sort key, if there is one."""
@@ -300,9 +350,10 @@ class Collection:
         self.length -= length_hint(old[0]) + length_hint(old[1])
         if self.is_indexed:
             self._unindex(old[0], sort_key)
-        if self._bounds and not leaf.sort_keys:
-            del self._leaves[number], self._bounds[max(number - 1, 0)]
-        elif self._bounds and len(leaf.sort_keys) < SPARSE * _LEAF_ROWS:
+        self._counts[number] = rows = len(leaf.sort_keys)
+        if self._bounds and not rows:
+            del self._leaves[number], self._counts[number], self._bounds[max(number - 1, 0)]
+        elif self._bounds and rows < SPARSE * _LEAF_ROWS:
             self._join_sparse(number)
         return old
 
@@ -316,6 +367,7 @@ class Collection:
                     one.values + other.values,
                 )
                 self._leaves[first : first + 2] = [_Leaf(self._owner, *columns)]
+                self._counts[first : first + 2] = [len(columns[0])]
                 del self._bounds[first]
                 return
 
@@ -342,8 +394,10 @@ class Collection:
                 self._bounds.append(sort_keys[start])
             else:
                 self._leaves.clear()
+                self._counts.clear()
             self._leaves.append(_Leaf(self._owner, sort_keys[part], keys[part], values[part]))
-            self.count += len(self._leaves[-1].sort_keys)
+            self._counts.append(len(self._leaves[-1].sort_keys))
+            self.count += self._counts[-1]
 
     def _index_all(self, sort_keys: list[Any], keys: list[Cell]) -> None:
         # This inlines `_index`, whose three calls per row would take most of the time of a restore.

@@ -2,12 +2,16 @@
 
 Only the list of pages and their bounds, and the index of a dict, always stay in memory. A leaf is split by
 its bytes as well as by its rows, because each change of a cold row reads and writes a whole page.
+
+A checkpoint does not say how many rows each page has. Such a page counts 0 in the collection's list until it
+gains or loses a row. The first count that needs the page reads it, and leaves the number in the `Page`, where
+all forks find it. So reading never changes a collection.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from itertools import count
-from operator import length_hint
+from collections.abc import Callable, Iterator
+from itertools import compress, count
+from operator import length_hint, not_
 from typing import Any, Final, cast
 
 import msgspec
@@ -60,12 +64,13 @@ class PagedCollection(Collection):
         """
         self.pages[:] = pages
         self._bounds = bounds
+        self._counts = [0] * len(pages)
         for sort_keys, keys, _ in self.scan() if self.is_indexed else ():
             self._index_all(sort_keys, keys)
 
-    def fork(self) -> "PagedCollection":
+    def fork(self, low: Any = None, high: Any = None) -> "PagedCollection":
         fork = PagedCollection(self._pool, is_indexed=self.is_indexed)
-        self._share_with(fork)
+        self._share_with(fork, low, high)
         fork.key_length = self.key_length
         fork.hides_values = self.hides_values
         return fork
@@ -107,6 +112,16 @@ class PagedCollection(Collection):
                 yield sort_keys, keys, [None] * len(sort_keys) if self.hides_values else values
             if first >= last:
                 return
+
+    def _count_leaves(self, part: slice, check: Callable[[], None]) -> int:
+        counts = self._counts[part]
+        total = sum(counts)
+        for page in () if all(counts) else compress(self.pages[part], map(not_, counts)):
+            if not page.count:
+                check()
+                page.count = self._pool.count(page)
+            total += page.count
+        return total
 
     def estimate_between(self, low: Any, high: Any) -> int:
         """Estimate the rows in a range from its two end pages and the average size of the others."""
@@ -181,7 +196,7 @@ class PagedCollection(Collection):
             left, right = self._pool.peek(one), self._pool.peek(other)
             if len(left[0]) + len(right[0]) <= _PAGE_ROWS:
                 columns = left[0] + right[0], left[1] + right[1], left[2] + right[2]
-                del self.pages[first + 1], self._bounds[first]
+                del self.pages[first + 1], self._counts[first + 1], self._bounds[first]
                 self._replace(first, [self._new_page(columns, size)])
                 return
 
@@ -227,6 +242,7 @@ class PagedCollection(Collection):
 
     def _replace(self, number: int, pages: list[Page]) -> None:
         self.pages[number : number + 1] = pages
+        self._counts[number : number + 1] = [len(page.sort_keys) for page in pages]
         self._bounds[number:number] = [page.sort_keys[0] for page in pages[1:]]
         for page in pages:
             self._pool.charge(page)

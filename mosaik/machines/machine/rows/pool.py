@@ -38,6 +38,9 @@ _CATCH_UP_BYTES: Final = 256 << 10
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Columns).decode
+_decode_sort_keys: Final = msgspec.msgpack.Decoder(
+    tuple[list[Any], msgspec.Raw, msgspec.Raw]
+).decode
 
 
 class Page:
@@ -45,18 +48,19 @@ class Page:
 
     Attributes:
         columns: The rows, or None while they are only in the file.
+        count: The number of rows, for a collection that does not know it. It is 0 until one has asked.
         size: About the bytes of their encoding, once they have been in memory.
         extent: Where the file has them. Empty until they are written.
     """
 
-    __slots__ = ("__weakref__", "_pool", "columns", "extent", "owner", "size")
+    __slots__ = ("__weakref__", "_pool", "columns", "count", "extent", "owner", "size")
 
     def __init__(self, pool: "PagePool", extent: bytes = b"") -> None:
         self._pool = pool
         self.extent = extent
         self.owner: object = None
         self.columns: Columns | None = None
-        self.size = 0
+        self.count = self.size = 0
 
     @property
     def sort_keys(self) -> list[Any]:
@@ -103,6 +107,10 @@ class PagePool:
     def peek(self, page: Page) -> Columns:
         """Return the rows of a page, reading them from the file if needed, without caching them."""
         return page.columns or _decode(self.file.read(page.extent))
+
+    def count(self, page: Page) -> int:
+        """Return the number of rows in a page, reading it from the file if needed, without caching it."""
+        return len((page.columns or _decode_sort_keys(self.file.read(page.extent)))[0])
 
     def load(self, page: Page) -> Columns:
         """Return the rows of a page, and keep them in memory."""

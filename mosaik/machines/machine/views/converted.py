@@ -48,7 +48,7 @@ class ConvertedElements(CheckedElements):
 class UnsortedTableView(DictView):
     """Acts as a `Table`, a mapping sorted by key, for an attribute that is still stored as a dict.
 
-    Each loop and each range sorts all keys.
+    Each loop, range and count sorts all keys.
     """
 
     __slots__ = ()
@@ -78,7 +78,12 @@ class UnsortedTableView(DictView):
     def range(self, **conditions: Any) -> Iterator[tuple[Any, Any]]:
         return ((key, self[key]) for key, _ in self._keys().range(**conditions) if key in self)
 
+    def count(self, **conditions: Any) -> int:
+        return self._keys().count(**conditions)
+
     def delete_range(self, **conditions: Any) -> int:
+        if "offset" in conditions:  # `range` would accept it.
+            raise TypeError("Table.delete_range() got an unexpected keyword argument 'offset'")
         require_bound(conditions)
         keys = [key for key, _ in self._keys().range(**conditions)]
         for key in keys:

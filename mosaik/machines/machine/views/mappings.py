@@ -193,6 +193,17 @@ class TableView(_MappingView, Table[Any, Any]):
             elements.access.check()
             yield from sort_keys
 
+    def _count_between(self, low: bytes, high: bytes) -> int:
+        elements = self._elements
+        elements.access.check()
+        return elements.rows.count_between(low, high, elements.access.check)
+
+    def _sort_key_at(self, low: bytes, high: bytes, offset: int, reverse: bool) -> bytes | None:
+        rows, check = self._elements.rows, self._elements.access.check
+        check()
+        sort_key: bytes | None = rows.sort_key_at(low, high, offset, reverse, check)
+        return sort_key
+
     def _estimate_between(self, low: bytes, high: bytes) -> int:
         return self._elements.rows.estimate_between(low, high)
 
@@ -202,8 +213,10 @@ class TableView(_MappingView, Table[Any, Any]):
     def _key_at(self, sort_key: bytes) -> Any:
         return self._elements.key(self._elements.row(sort_key)[0])
 
-    def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
-        return self._elements.iterate(ITEMS, reverse, "", low, high)
+    def _between(
+        self, low: bytes, high: bytes, reverse: bool, limit: int | None
+    ) -> Iterator[tuple[Any, Any]]:
+        return islice(self._elements.iterate(ITEMS, reverse, "", low, high), limit)
 
 
 def key_identity(key: Any) -> Cell:
