@@ -100,11 +100,6 @@ class CallHealth:
         if used > NEAR:
             self._count(self._near_limit, (kind, method, limit)).used = min(used, 1.0)
 
-    def correct_use(self, kind: CallKind, method: str, limit: LimitName, used: float) -> None:
-        """Replace the fraction that `on_use` last recorded for a method, because that call has used more."""
-        if (count := self._near_limit.get((kind, method, limit))) is not None:
-            count.used = min(used, 1.0)
-
     def on_failure(self, kind: CallKind, method: str, error: BaseException) -> None:
         """Record that a call has failed, other than by a rejection."""
         self._count(self.failures, (kind, method, "")).error = type(error).__name__

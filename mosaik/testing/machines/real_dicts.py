@@ -64,7 +64,7 @@ def require_same_answer(
     other = runner_of(twin)
     assert other is not None
     assert runner.query_context is not None
-    other.join(runner.query_context, lambda _: Budget())
+    other.join(runner.query_context, Budget)
     other.rows = runner.rows.fork()
     if other.spec is not runner.spec:
         other.enforce(runner.spec)
