@@ -14,6 +14,7 @@ from mosaik import (
     ConsensusConfig,
     Consistency,
     GroupKey,
+    Local,
     Machine,
     command,
     query,
@@ -47,6 +48,8 @@ def take_long(label: str) -> None:
 
 class Meter(Machine, name="meter"):
     total: int = 0
+    #: A query that reads it stays on the event loop.
+    prefix: Local[str] = ""
 
     @command
     def add(self) -> int:
@@ -69,7 +72,7 @@ class Meter(Machine, name="meter"):
 
     @query
     def report(self, label: str) -> int:
-        take_long(label)
+        take_long(self.prefix + label)
         return self.total
 
 
