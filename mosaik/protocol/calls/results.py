@@ -80,8 +80,9 @@ class QueryResultAt(Generic[R]):
 class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
     """The awaitable result of an operation that has already started.
 
-    Awaiting it only waits. Dropping or cancelling it does not stop the operation. If the result of
-    ``execute`` or ``execute_many`` is dropped without being awaited or cancelled, a warning is logged.
+    Awaiting it only waits. Dropping it does not stop the operation, and cancelling it stops only a query. If
+    the result of ``execute`` or ``execute_many`` is dropped without being awaited or cancelled, a warning is
+    logged.
 
     It is both a future and a coroutine, so ``asyncio.create_task`` and ``TaskGroup.create_task``
     accept it. ``asyncio.wait`` rejects it, as it rejects every coroutine; wrap it in a task first.
