@@ -7,7 +7,8 @@ Versions
    `mosaik.primitives.old_release`.
 9. The sender of a problem states whether it means ill health, in `StatusReply.notices` and
    `Problem.is_background`. Clients and operators state their version in `Hello`, and a member tells an
-   operator its own in `Greeting`. The log and the snapshots have nothing that 8 cannot read.
+   operator its own in `Greeting`. A schema may have an index on a nested field or on the items of a list or
+   set, which 8 cannot decode. The log and the snapshots have nothing else that 8 cannot read.
 
 Negotiation
 -----------
@@ -50,6 +51,8 @@ SUPPORTED: Final = VersionRange(8, 9)
 UNSTATED: Final = 8
 #: The first version in which the sender of a problem states whether it means ill health.
 STATES_HEALTH: Final = 9
+#: The first version whose schemas can have an index on a nested field, or on the items of a list or set.
+INDEXES_PATHS: Final = 9
 
 #: The problems that version 8 does not take for ill health. Never add to them.
 BACKGROUND_IN_8: Final = frozenset(

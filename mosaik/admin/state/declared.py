@@ -101,13 +101,8 @@ class Masks:
         attribute = self.schema.attributes.get(name, Attribute())
         if (index := attribute.index) is None:
             return attribute.type
-        source = self.schema.attributes.get(index.source, Attribute()).type
-        rows = [it for of in source if isinstance(of, Container) for it in of.arguments[-1]]
-        classes = [self.schema.classes[tag] for tag in map(tag_of, rows) if tag]
-        excluded = [
-            any(cls.fields.get(field, Field()).is_excluded for cls in classes)
-            for field in index.fields
-        ]
+        along = (self.schema.fields_along(index.source, path) for path in index.paths)
+        excluded = [any(it.is_excluded for step in steps for it in step) for steps in along]
         if not any(excluded):
             return attribute.type
         key: Type = (_EXCLUDED,)

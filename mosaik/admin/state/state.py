@@ -14,7 +14,7 @@ from mosaik.admin.state.export.directory import write_directory
 from mosaik.admin.state.text import key_matcher
 from mosaik.admin.state.values import NoValue
 from mosaik.errors import ConfigError
-from mosaik.machines.schema.model import Container, Field, Index, Schema, spell, tag_of
+from mosaik.machines.schema.model import Field, FieldPath, Index, Schema, spell
 from mosaik.machines.schema.renames import renamed_schema
 from mosaik.storage.backup.point import Moment
 
@@ -171,8 +171,9 @@ def _describe_types(schema: Schema) -> dict[str, str]:
 
 def _labelled(schema: Schema, index: Index) -> Index:
     source = schema.attributes.get(index.source, Field())
-    rows = [it for of in source.type if isinstance(of, Container) for it in of.arguments[-1]]
-    classes = [schema.classes[tag] for tag in map(tag_of, rows) if tag in schema.classes]
-    labels = {name: field.label for cls in classes for name, field in cls.fields.items()}
-    fields = tuple(labels.get(name) or name for name in index.fields)
-    return Index(source.label or index.source, fields, index.is_unique)
+    fields: list[FieldPath] = []
+    for path in index.paths:
+        steps = zip(path.steps, schema.fields_along(index.source, path), strict=True)
+        labels = tuple((found[0].label if found else "") or name for name, found in steps)
+        fields.append(FieldPath(labels, path.has_items))
+    return Index(source.label or index.source, tuple(fields), index.is_unique)

@@ -23,7 +23,7 @@ from mosaik.cli.schema.file import describe_machine, format_file, read_file
 from mosaik.client.operator import Operator, fetch_misfit, fetch_schema
 from mosaik.errors import ConfigError
 from mosaik.machines.schema.contents import EncodedDefaults
-from mosaik.machines.schema.spec import with_defaults
+from mosaik.machines.schema.spec import with_defaults, with_plain_indexes
 from mosaik.primitives.machine_spec import machine_spec_codec
 from mosaik.replica.apply.kind import MachineKind
 from mosaik.replica.apply.kind_choice import kind_of
@@ -125,7 +125,9 @@ async def fetch_changes(operator: Operator, kind: MachineKind) -> list[SchemaCha
     verdicts, declaration = {each.verdict for each in changes}, kind.code.declaration
     if declaration is None or Verdict.NARROWING not in verdicts or Verdict.NEEDS_MARK in verdicts:
         return changes
-    encoded = machine_spec_codec.encode(with_defaults(declaration, EncodedDefaults()))
+    # The search needs no index, and an older member could not decode them all.
+    searched = with_defaults(with_plain_indexes(declaration), EncodedDefaults())
+    encoded = machine_spec_codec.encode(searched)
     misfit = await fetch_misfit(operator, encoded)
     return [*changes, judge_rows(misfit, migrates=kind.code.version > recorded.spec.version)]
 

@@ -45,11 +45,24 @@ def with_defaults(spec: MachineSpec, defaults: EncodedDefaults) -> MachineSpec:
 def for_clients(spec: MachineSpec) -> MachineSpec | None:
     """Return the spec to send to clients, or None if the state machine is not a `Machine`.
 
-    The default values of the machine's attributes are removed, because a client may not read them.
+    The default values of the machine's attributes are removed, because a client may not read them. A client
+    has no use for indexes, and may be too old to decode them all.
     """
     if not spec.is_of_machine:
         return None
-    return with_defaults(spec, replace(contents_of(spec).defaults, attributes={}))
+    defaults = replace(contents_of(spec).defaults, attributes={})
+    return with_defaults(with_plain_indexes(spec), defaults)
+
+
+def with_plain_indexes(spec: MachineSpec) -> MachineSpec:
+    """Return a spec without the indexes on nested fields and items, which need `INDEXES_PATHS` to decode."""
+    contents = contents_of(spec)
+    if (schema := contents.schema) is None:
+        return spec
+    kept = {name: it for name, it in schema.attributes.items() if not it.index or it.index.is_plain}
+    if len(kept) == len(schema.attributes):
+        return spec
+    return with_contents(spec, replace(contents, schema=replace(schema, attributes=kept)))
 
 
 def call_defaults_of(spec: MachineSpec) -> dict[str, bytes]:

@@ -28,7 +28,7 @@ from mosaik.machines.machine.evaluation.stale_rows import (
 )
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
-from mosaik.machines.machine.indexes.entries import duplicate_error, entry_of, sort_key_in
+from mosaik.machines.machine.indexes.entries import by_sort_key, duplicate_error, entries_of
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import DROP, Rows
 from mosaik.machines.machine.sweeps.store import needs_slices
@@ -126,8 +126,9 @@ class RowCheck:
             for _, key, cell in source.rows.after(None):
                 yield
                 self.done += 1
-                if entry := entry_of(index, source.key(key), access.decode(cell, name, False)):
-                    if (sort_key := sort_key_in(index, entry)) in holders:
+                entries = entries_of(index, source.key(key), access.decode(cell, name, False))
+                for sort_key, entry in by_sort_key(index, entries).items():
+                    if sort_key in holders:
                         raise duplicate_error(index, holders[sort_key], entry)
                     holders[sort_key] = entry[1]
 

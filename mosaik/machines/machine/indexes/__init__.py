@@ -14,6 +14,7 @@ Three rules ensure that:
   redefines the index; see `recorded`.
 * Nothing else can write to it; see `view`.
 
-`declaration` checks an `IndexOf`. `keeper` decides which indexes a transaction updates, and when. `tracker`
-finds the records that have changed, and `entries` says what an index holds for a record.
+`declaration` checks an `IndexOf`, and `fields` each field or path that it names. `keeper` decides which
+indexes a transaction updates, and when. `tracker` finds the records that have changed, and `entries` says
+what an index holds for a record.
 """

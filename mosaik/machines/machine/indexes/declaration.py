@@ -1,27 +1,29 @@
 """`IndexOf`, which declares a secondary index, and the checks of that declaration."""
 
-from collections.abc import Callable, Mapping
-from operator import attrgetter, methodcaller
+from collections.abc import Iterable, Mapping
+from operator import attrgetter
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol, get_args, get_origin
 
 from mosaik.encoding.annotations import (
     annotations_within,
     bare_type,
-    bound_fields,
     class_in,
     unaliased,
     union_members,
     variables_of,
 )
-from mosaik.encoding.masking import excluded_fields
-from mosaik.encoding.records import is_record, retired_of, uses_enum_values
-from mosaik.encoding.stored_names import stored_names
-from mosaik.encoding.wire_type import validated_class
+from mosaik.encoding.records import NEVER, retired_of
 from mosaik.errors import ConfigError
+from mosaik.machines.machine.indexes.fields import (
+    Getter,
+    are_records,
+    find_field,
+    key_type_at,
+    key_type_of,
+)
 from mosaik.machines.schema.model import Index
 from mosaik.state_machine.values.key_type import KeyType
-from mosaik.state_machine.values.keys import has_sort_keys
 from mosaik.state_machine.values.table import Table
 
 _FORM: Final = 'NAME: Annotated[Table[KEY, VALUE], IndexOf("SOURCE", "FIELD")]'
@@ -38,14 +40,20 @@ class IndexOf:
     tuple if it has several items. A record with None in one of the fields is left out. Commands and
     queries read the index as any `Table`, but cannot write to it.
 
+    A field of a nested record is named by its path, such as `"owner.country"`. None at any step
+    leaves the record out. One of the fields may be a list or a set. The record then has an entry for
+    each distinct item other than None, with that item in place of the field. A tuple is one value.
+
     Args:
         source: The name of an attribute that is a `dict` or `Table` of records.
-        *fields: The names of one or more fields of those records, by which the index is sorted.
-        unique: Whether to reject a command with `DuplicateKey` if it leaves two records with equal fields.
+        *fields: The names or paths of one or more fields of those records, by which the index is sorted.
+        unique: Whether to reject a command with `DuplicateKey` if it leaves two records with equal fields,
+            or with an item in common.
 
     Raises:
         ConfigError: An argument is not a name. Defining the machine also raises this error if the
-            source or a field does not exist, or if the types of the table do not match them.
+            source or a field does not exist, if a path leads through anything but records, if two
+            fields are lists or sets, or if the types of the table do not match the fields.
     """
 
     def __init__(self, source: str, *fields: str, unique: bool = False) -> None:
@@ -82,6 +90,7 @@ class DeclaredIndex(NamedTuple):
         text: The `definition` as text. It is stored in the rows, to show how the index was built.
         getters: One function per indexed field, which reads that field from a record.
         types: The `KeyType` of each indexed field, and then of the record's key. None means no conversion.
+        items_at: The position among the fields of the list or set whose items are indexed, or None.
         has_excluded: Whether one of the fields has ``exclude=True``, so that no message may quote it.
     """
 
@@ -89,9 +98,10 @@ class DeclaredIndex(NamedTuple):
     where: str
     definition: Index
     text: str
-    getters: tuple[Callable[[Any], Any], ...]
+    getters: tuple[Getter, ...]
     retired: int
     types: tuple[KeyType | None, ...]
+    items_at: int | None
     has_excluded: bool = False
 
 
@@ -137,59 +147,52 @@ def _declare(
             f"There are: {others or 'none'}"
         )
     _require_retired_with(own, source.where, retired_of(source.of))
-    has_dicts, has_excluded, stored_fields = False, False, fields
-    if not variables_of(source.of):  # A generic machine is checked once it has its arguments.
+    if variables_of(source.of):  # A generic machine is checked once it has its arguments.
+        definition = Index(stored_source, fields, is_unique)
+        getters, has_excluded = [*map(attrgetter, fields)], False
+    else:
         key, records = _key_and_records(own, source)
-        parts = [_field_type(own, records, each) for each in fields]
+        found = [find_field(own.where, records, each) for each in fields]
+        for version, step in (each.retired for each in found):
+            _require_retired_with(own, step, version)
+        lists = [each for each, it in zip(fields, found, strict=True) if it.path.has_items]
+        if len(lists) > 1:
+            raise ConfigError(
+                f"{own.where} is an index by the items of both {lists[0]!r} and {lists[1]!r}, but can "
+                "cover only one list or set. Declare an index for each"
+            )
+        parts = [_spelling(each.types, without="None") for each in found]
         _require_types(own, parts if is_unique else [*parts, key], key)
-        has_dicts = _is_typed_dict(records[0])
-        has_excluded = any(excluded_fields(class_in(it)).intersection(fields) for it in records)
-        stored_fields = tuple(_stored_field(own, records, each) for each in fields)
-    getters = tuple(methodcaller("get", it) if has_dicts else attrgetter(it) for it in fields)
-    definition = Index(stored_source, stored_fields, is_unique)
-    types = entry_types(definition, source.of)
+        stored = tuple(it.path.steps[0] if it.path.is_plain else it.path for it in found)
+        definition = Index(stored_source, stored, is_unique)
+        getters, has_excluded = [it.getter for it in found], any(it.is_excluded for it in found)
+    index = maintained_index(name, own.where, definition, getters, source.of)
+    return index._replace(retired=retired_of(own.of), has_excluded=has_excluded)
+
+
+def maintained_index(
+    name: str, where: str, definition: Index, getters: Iterable[Getter], source: Any
+) -> DeclaredIndex:
+    """Return what is needed to maintain an index over an attribute of the type `source`."""
+    key, value = (*get_args(bare_type(unaliased(source))), Any, Any)[:2]
+    paths = definition.paths
     return DeclaredIndex(
-        name,
-        own.where,
-        definition,
-        text_of(definition),
-        getters,
-        retired_of(own.of),
-        types,
-        has_excluded,
+        name=name,
+        where=where,
+        definition=definition,
+        text=_text_of(definition),
+        getters=tuple(getters),
+        retired=NEVER,
+        types=(*(key_type_at(it, value) for it in paths), key_type_of([key], takes_values=True)),
+        items_at=next((at for at, each in enumerate(paths) if each.has_items), None),
     )
 
 
-def text_of(definition: Index) -> str:
+def _text_of(definition: Index) -> str:
     """Return an index's definition as text. The text is stored, and a change to it forces a rebuild."""
-    return f"{definition} by declared types"
-
-
-def entry_types(definition: Index, source: Any) -> tuple[KeyType | None, ...]:
-    """Return the converters (`KeyType`) that give the items of an index's keys their declared types.
-
-    There is one, or None, for each indexed field, and a last one for the key of the indexed attribute
-    `source`.
-
-    In a field, a plain value is converted to an enum member only if the Pydantic model has
-    ``use_enum_values``. So an index entry keeps its position if a release widens an enum field to a union
-    with the class of the enum's values.
-    """
-    key, value = (*get_args(bare_type(unaliased(source))), Any, Any)[:2]
-    records = [it for it in map(bare_type, union_members(value)) if is_record(class_in(it))]
-    takes_values = any(uses_enum_values(class_in(each)) for each in records)
-    types: list[KeyType | None] = []
-    for name in definition.fields:
-        fields = [it for each in records for it in bound_fields(each) if it.stored_name == name]
-        types.append(_key_type([it.annotation for it in fields], takes_values=takes_values))
-    return *types, _key_type([key], takes_values=True)
-
-
-def _key_type(types: list[Any], *, takes_values: bool) -> KeyType | None:
-    members = [bare_type(it) for each in types for it in union_members(bare_type(each))]
-    classes = [validated_class(each) or each for each in members]
-    is_known = classes and all(has_sort_keys(each, in_table=True) for each in classes)
-    return KeyType(classes, takes_values=takes_values) if is_known else None
+    # The steps tell a path from a key of a TypedDict that is spelled alike.
+    steps = "" if definition.is_plain else f" along {[it.steps for it in definition.paths]}"
+    return f"{definition} by declared types{steps}"
 
 
 def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:
@@ -201,8 +204,7 @@ def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple
     cls, arguments = class_in(of), get_args(of)
     is_mapping = isinstance(cls, type) and issubclass(cls, Mapping) and len(arguments) == 2
     records = [*map(bare_type, union_members(arguments[1]))] if is_mapping else []
-    has_records = all(is_record(class_in(each)) for each in records)
-    if not has_records or len({*map(_is_typed_dict, records)}) != 1:
+    if not are_records(records):
         raise ConfigError(
             f"{own.where} is an index of {source.where}, which must be a dict or Table whose values "
             "are all records, such as dataclasses, or all of a TypedDict"
@@ -213,47 +215,6 @@ def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple
             "keys. Make it a Table"
         )
     return _spelling([arguments[0]]), records
-
-
-def _is_typed_dict(record: Any) -> bool:
-    return issubclass(class_in(record), dict)
-
-
-def _field_type(own: DeclaredAttribute, records: list[Any], name: str) -> str:
-    """Return the type of an indexed field as text, across these record classes and without None."""
-    types: list[Any] = []
-    for record in records:
-        fields = {each.name: each for each in bound_fields(record)}
-        where = f"{class_in(record).__name__}.{name}"
-        if name not in fields:
-            raise ConfigError(
-                f"{own.where} is an index by {where}, which is no field. There are: "
-                f"{', '.join(fields) or 'none'}"
-            )
-        _require_retired_with(own, where, fields[name].retired)
-        for member in map(bare_type, union_members(bare_type(fields[name].annotation))):
-            types.append(validated_class(member) or member)
-            if not has_sort_keys(types[-1], in_table=True):
-                raise ConfigError(
-                    f"{own.where} is an index by {where}, whose type cannot be a key of a Table. Use "
-                    "a field that is text, bytes, a number, a UUID, a date, a datetime or an enum"
-                )
-    if any(uses_enum_values(class_in(it)) for it in records) and KeyType(types).is_ambiguous():
-        raise ConfigError(
-            f"{own.where} is an index by {name}, in which use_enum_values makes a member of an enum "
-            "look like another value. Turn that off, or derive the enum from the class of its values"
-        )
-    return _spelling(types, without="None")
-
-
-def _stored_field(own: DeclaredAttribute, records: list[Any], name: str) -> str:
-    first, *others = sorted({stored_names(class_in(it)).get(name, name) for it in records})
-    if others:
-        raise ConfigError(
-            f"{own.where} is an index by {name}, which one class stores as {first!r} and another "
-            f"as {others[0]!r}. Use a field that has the same stored name in all of them"
-        )
-    return first
 
 
 def _require_retired_with(own: DeclaredAttribute, needed: str, version: int) -> None:

@@ -3,27 +3,24 @@
 So a release can remove or change an index while other members still read it.
 """
 
-from collections.abc import Callable
 from typing import Any
 
-from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
-from mosaik.machines.machine.indexes.declaration import DeclaredIndex, entry_types, text_of
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex, maintained_index
+from mosaik.machines.machine.indexes.fields import Getter, getter_along
 from mosaik.machines.schema.model import Attribute
 
 
 def undeclared_indexes(state: DeclaredState, schema: RowSchema) -> dict[str, DeclaredIndex]:
     """Return the indexes in the log's schema that this code lacks, or defines in another way."""
     return {
-        name: DeclaredIndex(
-            name=name,
-            where=attribute.label or name,
-            definition=index,
-            text=text_of(index),
-            getters=tuple(_getter(schema, field) for field in index.fields),
-            retired=NEVER,
-            types=entry_types(index, getattr(state.attributes.get(index.source), "of", Any)),
+        name: maintained_index(
+            name,
+            attribute.label or name,
+            index,
+            (getter_along(it, [_getter(schema, step) for step in it.steps]) for it in index.paths),
+            getattr(state.attributes.get(index.source), "of", Any),
         )
         for name, attribute in schema.stored.attributes.items()
         if (index := attribute.index)
@@ -31,7 +28,7 @@ def undeclared_indexes(state: DeclaredState, schema: RowSchema) -> dict[str, Dec
     }
 
 
-def _getter(schema: RowSchema, stored_name: str) -> Callable[[Any], Any]:
+def _getter(schema: RowSchema, stored_name: str) -> Getter:
     names = {it.cls: it.field.name for it in schema.fields() if it.field.stored_name == stored_name}
 
     def get(record: Any) -> Any:

@@ -9,8 +9,9 @@ count. `Activation` appends it as a part of the `MachineSpec`, and no leader of 
 
 **The version is a permission to write, and not a mode.** The entry itself says what it means, so a replica
 never consults the version to apply it. Older releases keep the recorded version and otherwise ignore it, so a
-group can go back to an older release until it has written a new form of entry. No version that this release
-speaks has added one.
+group can go back to an older release until it has written a new form of entry. Version 9 has added one: a
+schema with an index on a nested field or on items. That needs no check here, because a schema comes into
+force only once every member declares it, which a member of version 8 cannot do.
 
 A member with an older release may therefore appear after the version was recorded, by a rollback or
 by joining. While that member is connected, no new form of entry may be written. But the member may find
