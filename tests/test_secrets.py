@@ -172,6 +172,7 @@ class Bank(Machine, name="bank", events=[Vault, Keys], tasks=[verify]):
     logins: dict[int, Login] = {}
     by_digest: Annotated[Table[str, int], IndexOf("logins", "digest", unique=True)]
     by_both: Annotated[Table[tuple[str, str, int], int], IndexOf("logins", "name", "digest")]
+    by_path: Annotated[Table[str, str], IndexOf("vaults", "login.digest", unique=True)]
     token: SecretStr | None = None
     tokens: dict[str, SecretStr] = {}
     owners: dict[SecretStr, str] = {}

@@ -55,14 +55,23 @@ def for_clients(spec: MachineSpec) -> MachineSpec | None:
 
 
 def with_plain_indexes(spec: MachineSpec) -> MachineSpec:
-    """Return a spec without the indexes on nested fields and items, which need `INDEXES_PATHS` to decode."""
+    """Return a spec that protocol versions before `INDEXES_PATHS` can decode. It is not for the log.
+
+    An index on a nested field or on items appears as an ordinary table. If it were left out, an older leader
+    would take this code for its own, and report that no change is pending.
+    """
     contents = contents_of(spec)
     if (schema := contents.schema) is None:
         return spec
-    kept = {name: it for name, it in schema.attributes.items() if not it.index or it.index.is_plain}
-    if len(kept) == len(schema.attributes):
+    tables = {
+        name: replace(each, index=None)
+        for name, each in schema.attributes.items()
+        if each.index is not None and not each.index.is_plain
+    }
+    if not tables:
         return spec
-    return with_contents(spec, replace(contents, schema=replace(schema, attributes=kept)))
+    schema = replace(schema, attributes=schema.attributes | tables)
+    return with_contents(spec, replace(contents, schema=schema))
 
 
 def call_defaults_of(spec: MachineSpec) -> dict[str, bytes]:

@@ -4,6 +4,7 @@ from collections import Counter, OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from operator import ne
 from random import Random
 from typing import Annotated, Any, Final
 from zoneinfo import ZoneInfo
@@ -12,6 +13,7 @@ import pytest
 
 from mosaik import DuplicateKey, IndexOf, Machine, Rejected, Table, command, query
 from mosaik.errors import VersionNotInForce
+from mosaik.machines.machine.indexes import tracker
 from mosaik.machines.machine.indexes.keeper import IndexKeeper
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.sweeps import store
@@ -19,7 +21,7 @@ from mosaik.machines.machine.sweeps.slices import Slice
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import record_without_sweeping
-from tests.planting import Change, edits, skips
+from tests.planting import Change, Patches, edits, returns, skips
 from tests.support.members import Members
 
 #: The first two are an hour apart, and equal to Python.
@@ -145,11 +147,9 @@ def test_index_equals_a_scan_within_and_after_each_command() -> None:
 
 BUGS: Final[dict[str, Change]] = {
     "misses changes in place": skips(Tracker._follow_fields),
-    "takes equal times for the same": edits(
-        Tracker._follow_fields, "is_not", "lambda a, b: a != b"
-    ),
+    "takes equal times for the same": Patches(lambda patch: patch.setattr(tracker, "is_not", ne)),
     "takes equal entries for the same": edits(Tracker._replace, "is_same(old, new)", "old == new"),
-    "keeps old entries": skips(Tracker._delete),
+    "keeps old entries": returns(Tracker._delete, True),
     "keeps entries of a replaced source": edits(Tracker._clear, "self._table.clear()", "pass"),
     "overwrites a duplicate": edits(
         Tracker._insert, "table.rows.get(sort_key) is not None", "False"

@@ -12,14 +12,14 @@ from typing import Final
 
 import pytest
 
-from mosaik.machines.machine.indexes.entries import entry_of
+from mosaik.machines.machine.indexes.entries import _index_key
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
 from mosaik.machines.machine.returned.values import Returned
 from mosaik.machines.schema.compare import _Arguments, _Comparison
 from tests.groups.upgrades.crossing.crossing import draw_case, run_case
 from tests.groups.upgrades.crossing.edits import EDITS
 from tests.groups.upgrades.crossing.roles import COMBINATIONS
-from tests.planting import Change, edits, returns, skips
+from tests.planting import Change, edits, replaces, returns, skips
 
 SEED: Final = int(os.environ.get("MOSAIK_CROSSING", "0"))
 
@@ -74,7 +74,7 @@ BUGS: Final[dict[str, tuple[Change, str, str, str]]] = {
         "has changed",
     ),
     "an index goes by the class of a value": (
-        edits(entry_of, "of is not None", "False"),
+        replaces(_index_key, lambda _, parts: parts[0] if len(parts) == 1 else tuple(parts)),
         "reorder members",
         "index",
         "(misses rows|cannot read)",

@@ -206,7 +206,7 @@ def test_write_to_an_index_fails_the_command() -> None:
     ],
 )
 def test_mistaken_index_is_refused_with_the_class(declaration: str, message: str) -> None:
-    fields = field("fax: Annotated[int, Retired(2)] = 0"), field("tags: list[str]")
+    fields = field("fax: Annotated[int, Retired(2)] = 0"), field("tags: dict[str, str]")
     with pytest.raises(ConfigError, match=message):
         release(*fields, version(2), attribute(f"by: {declaration}"))
 
