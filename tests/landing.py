@@ -49,6 +49,7 @@ LIMITS: Final = {
     "tests/golden/previous_release/test_commit_hint.py": 1.0,
     "tests/golden/previous_release/test_mixed_group.py": 1.0,
     "tests/golden/previous_release/test_mixed_group.py::test_upgrade_in_turn": inf,
+    "tests/golden/previous_release/test_path_indexes.py": 1.0,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
     # Any new import of Python's thread pool breaks this.

@@ -149,7 +149,7 @@ def _declare(
     _require_retired_with(own, source.where, retired_of(source.of))
     if variables_of(source.of):  # A generic machine is checked once it has its arguments.
         definition = Index(stored_source, fields, is_unique)
-        getters, has_excluded = [*map(attrgetter, fields)], False
+        getters, has_excluded = list[Getter](map(attrgetter, fields)), False
     else:
         key, records = _key_and_records(own, source)
         found = [find_field(own.where, records, each) for each in fields]

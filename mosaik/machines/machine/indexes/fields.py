@@ -200,6 +200,6 @@ def getter_along(path: FieldPath, steps: Sequence[Getter]) -> Getter:
 
 def _items_of(value: Any) -> tuple[Any, ...]:
     # Text is iterable too, and must not be indexed by its characters.
-    if not isinstance(value, _CONTAINERS):
+    if not issubclass(value.__class__, _CONTAINERS):
         raise TypeError(f"it has {value.__class__.__name__} in place of a list or set")
     return tuple(value)

@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from mosaik import ConfigError, DuplicateKey, MosaikError
+from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.state_machine.values import keys
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.member_calls import lead, read, run
@@ -144,6 +145,17 @@ def test_index_that_moves_from_a_tuple_to_a_list_is_built_again():
     harness.restart(release(both, index("str", "labels", unique=True), convert, version(2)))
     harness.upgrade()
     assert [*harness.machine.by] == ["x", "y"]
+
+
+def test_only_members_of_protocol_9_are_sent_a_path():
+    edits = field("tags: list[str]"), index("tuple[str, str]", "tags")
+    code, without = (kind_of(release(*it)()).code for it in (edits, edits[:1]))
+    own, older = code.declaration_for(9), code.declaration_for(8)
+    assert b'"steps"' in own.contents
+    for spec in older, code.spec_for_clients(own), code.declare_to_clients(1, own)[0]:
+        assert b'"steps"' not in spec.contents
+    # An older leader must see that a change is pending.
+    assert code.structure_of(older) != code.structure_of(without.declaration)
 
 
 async def test_leader_without_the_index_keeps_it_under_other_names_for_its_steps(members):
