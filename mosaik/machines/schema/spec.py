@@ -45,11 +45,33 @@ def with_defaults(spec: MachineSpec, defaults: EncodedDefaults) -> MachineSpec:
 def for_clients(spec: MachineSpec) -> MachineSpec | None:
     """Return the spec to send to clients, or None if the state machine is not a `Machine`.
 
-    The default values of the machine's attributes are removed, because a client may not read them.
+    The default values of the machine's attributes are removed, because a client may not read them. A client
+    has no use for indexes, and may be too old to decode them all.
     """
     if not spec.is_of_machine:
         return None
-    return with_defaults(spec, replace(contents_of(spec).defaults, attributes={}))
+    defaults = replace(contents_of(spec).defaults, attributes={})
+    return with_defaults(with_plain_indexes(spec), defaults)
+
+
+def with_plain_indexes(spec: MachineSpec) -> MachineSpec:
+    """Return a spec that protocol versions before `INDEXES_PATHS` can decode. It is not for the log.
+
+    An index on a nested field or on items appears as an ordinary table. If it were left out, an older leader
+    would take this code for its own, and report that no change is pending.
+    """
+    contents = contents_of(spec)
+    if (schema := contents.schema) is None:
+        return spec
+    tables = {
+        name: replace(each, index=None)
+        for name, each in schema.attributes.items()
+        if each.index is not None and not each.index.is_plain
+    }
+    if not tables:
+        return spec
+    schema = replace(schema, attributes=schema.attributes | tables)
+    return with_contents(spec, replace(contents, schema=schema))
 
 
 def call_defaults_of(spec: MachineSpec) -> dict[str, bytes]:
