@@ -16,7 +16,7 @@ from tests.platforms import needs_posix
 _APPLICATION = """
 import asyncio, sys, mosaik
 from mosaik.collections import Dict
-from mosaik.protocol.identity.config import GroupConfig
+from mosaik.groups import GroupConfig
 from mosaik.tickets import Hs256, Jwt, JwtTicketBuilder
 
 ISSUER = Hs256(bytes(range(32)))

@@ -14,7 +14,7 @@ from mosaik.encoding.annotations import (
 from mosaik.encoding.size import MAX_BUILT_BYTES
 from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import any_of, validated_class
-from mosaik.errors import AdditionNotInForce, CodecError, ConfigError
+from mosaik.errors import AdditionNotInForce, CodecError, ConfigError, FrameTooLarge
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.listed import spell_annotation
 from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses, described_fields
@@ -174,7 +174,10 @@ class Returned:
             # The copy has real containers in place of views.
             value = copy_value(value, check=check)
         if not (encoded := self._events.encode_within(value, check)):
-            raise CodecError(self._events.describe_problem(value, f"the event {key!r:.100}"))
+            problem = self._events.find_problem(value, f"the event {key!r:.100}")
+            if isinstance(problem, FrameTooLarge):
+                raise FrameTooLarge(f"{problem}. Emit less, or spread it over several commands")
+            raise problem
         return key, encoded
 
     def require_retirements(self, events: Iterable[tuple[str, bytes]]) -> None:
