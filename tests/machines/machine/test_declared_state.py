@@ -155,7 +155,7 @@ class Faulty(Machine, name="faulty"):
 
 
 def test_harness_reports_a_state_change_by_a_query() -> None:
-    with pytest.raises(StateChanged, match="is a query, but changed one"):
+    with pytest.raises(ConfigError, match=r"a query modified Faulty\.one"):
         MachineHarness(Faulty).query(Faulty.write())
 
 

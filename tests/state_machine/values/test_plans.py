@@ -125,11 +125,9 @@ class Codec:
 
     def read(self, cell: bytes, headers: list[bytes]) -> tuple[str, bool]:
         """Describe a cell's value, and say whether queries may share it."""
-        self.cells.immutable.clear()
         by_id = {cells.header_id(each): each for each in headers}
-        return describe(self.cells.decode(cell, by_id.__getitem__, True)), bool(
-            self.cells.immutable
-        )
+        value, size = self.cells.decode_sized(cell, by_id.__getitem__)
+        return describe(value), size > 0
 
     def compare(self, value: Any, reader: "Codec | None" = None) -> Any:
         """Write and read a value in both ways. Return what `read` does, or the error."""

@@ -1,0 +1,207 @@
+"""`Watch`: tells quickly whether any of many decoded values has changed, or is still in use elsewhere.
+
+Theory of operation
+-------------------
+A watch walks the values once, class by class, and lists the objects in them that can change.
+`gc.get_referents` returns the *parts* of all those objects in one call: their classes, attributes and items.
+The values are unchanged while the parts are the same objects, the containers have the same lengths, and the
+dicts have the same keys. An object whose contents that call does not show is compared
+through its `Shape`.
+
+The reverse does not hold. An assignment of an equal value counts as a change, and so does a key that a
+`defaultdict` has added. `mosaik.state_machine.values.difference` tells those from real changes.
+
+A freshly decoded value is a tree, so the number of references to each of its objects is known. A higher
+number means that other code holds the object, and may yet change it.
+"""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from gc import get_referents
+from itertools import chain, compress, repeat
+from operator import attrgetter, gt, is_
+from sys import getrefcount
+from types import FunctionType
+from typing import Any, Final
+
+from mosaik.state_machine.values.object_state import ObjectState
+from mosaik.state_machine.values.sets import StableSet
+from mosaik.state_machine.values.shapes import ATOMS, UnsupportedValue, shape_of
+
+_DICTS: Final = (dict, OrderedDict, defaultdict, Counter)
+_SIZED: Final = frozenset((list, set, StableSet, deque, *_DICTS))
+_UNCHECKED_OBJECTS: Final = 512
+#: Below this depth, the walk looks out for cycles.
+_SHALLOW: Final = 4
+_MAX_CONSTANT_DEPTH: Final = 8
+#: What `getrefcount` adds to the references that the program has.
+_OWN_REFERENCES: Final = sum(map(getrefcount, [object()])) - 1
+_value_of: Final = attrgetter("value")
+
+#: Classes whose instances never change. This spares the walk a look at each of their instances.
+CONSTANT_CLASSES: Final[set[type]] = {*ATOMS}
+_MAX_CONSTANT_CLASSES: Final = 1024
+
+
+def is_constant(value: Any, trusts_frozen: bool, depth: int = 0) -> bool:
+    """Return True if nothing in a value can change. See `Watch` for `trusts_frozen`."""
+    cls: Any = type(value)
+    shape = None if cls in CONSTANT_CLASSES else shape_of(cls)
+    if (
+        cls in CONSTANT_CLASSES
+        or issubclass(cls, type | FunctionType)
+        or (shape and shape.is_scalar)
+    ):
+        if len(CONSTANT_CLASSES) > _MAX_CONSTANT_CLASSES:
+            CONSTANT_CLASSES.intersection_update(ATOMS)
+        CONSTANT_CLASSES.add(cls)
+        return True
+    if shape is None or shape.is_mutable or shape.may_change or depth > _MAX_CONSTANT_DEPTH:
+        return False
+    if shape.is_object and not trusts_frozen:
+        return False
+    parts = value if cls is tuple else shape.split(value)[1]
+    return CONSTANT_CLASSES.issuperset(map(type, parts)) or all(
+        is_constant(part, trusts_frozen, depth + 1) for part in parts
+    )
+
+
+class Watch:
+    """Remembers the contents of freshly decoded values. Only one thread at a time may use it.
+
+    With `trusts_frozen`, an object that only `object.__setattr__` could change is not watched. `check`
+    is called now and then.
+
+    Attributes:
+        values: The watched values. For `is_held`, this must be the owner's only reference to each.
+        is_complete: False if a value has contents that a watch cannot see, such as those of a registered
+            type. Such a value must be used by only one call.
+    """
+
+    __slots__ = (
+        "_dicts",
+        "_keys",
+        "_lengths",
+        "_objects",
+        "_parts",
+        "_sized",
+        "_states",
+        "_trusts_frozen",
+        "_unwatched",
+        "is_complete",
+        "values",
+    )
+
+    def __init__(self, values: list[Any], trusts_frozen: bool, check: Callable[[], None]) -> None:
+        self._trusts_frozen = trusts_frozen
+        self.values = values
+        self.is_complete = True
+        self._objects: list[Any] = []
+        self._parts: list[Any] = []
+        self._sized: list[Any] = []
+        self._lengths: list[int] = []
+        self._dicts: list[Any] = []
+        self._keys: list[Any] = []
+        self._states: list[ObjectState] = []
+        #: How many of the values are constants, and so in neither `_objects` nor `_states`.
+        self._unwatched = 0
+        self._walk(check)
+
+    @property
+    def size(self) -> int:
+        """About the bytes that the values and the watch take, apart from the contents of long texts."""
+        return 96 * len(self._objects) + 32 * len(self._parts) + 512 * len(self._states)
+
+    def _walk(self, check: Callable[[], None]) -> None:
+        level, depth, seen = self.values, 0, set[int]()
+        while level:
+            deeper: list[Any] = []
+            for start in range(0, len(level), _UNCHECKED_OBJECTS):
+                check()
+                some = level[start : start + _UNCHECKED_OBJECTS]
+                classes = {*map(type, some)}
+                for cls in classes - CONSTANT_CLASSES:
+                    objects = some
+                    if len(classes) > 1:
+                        objects = [*compress(some, map(is_, map(type, some), repeat(cls)))]
+                    if depth > _SHALLOW:
+                        objects = [*{id(it): it for it in objects if id(it) not in seen}.values()]
+                        seen.update(map(id, objects))
+                    deeper += self._add(cls, objects)
+            if not depth:
+                self._unwatched = len(level) - len(self._objects) - len(self._states)
+            level, depth = deeper, depth + 1
+
+    def _add(self, cls: Any, objects: list[Any]) -> list[Any]:
+        """Watch objects of one class, and return their parts."""
+        shape = shape_of(cls)
+        if shape is None or not shape.is_mutable:
+            objects = [it for it in objects if not is_constant(it, self._trusts_frozen)]
+        if not objects:
+            return objects
+        if shape is None or shape.may_change:
+            self.is_complete = False
+            # A record with a cached property is frozen, and has only immutable fields.
+            if shape is None or (shape.is_object and not shape.is_mutable):
+                return []
+        if cls.__dictoffset__:  # Until this, an object may have no dict that names its attributes.
+            deque(map(vars, objects), maxlen=0)
+        parts = get_referents(*objects)
+        if cls in _SIZED:
+            self._sized += objects
+            self._lengths += map(len, objects)
+            if cls in _DICTS:
+                self._dicts += objects
+                self._keys += chain.from_iterable(objects)
+        elif not issubclass(cls, tuple) and not (
+            shape.shows_referents() and len(parts) >= shape.count_referents() * len(objects)
+        ):
+            states = [ObjectState(it, shape, *shape.split(it)) for it in objects]
+            self._states += states
+            return [part for state in states for part in state.parts]
+        self._objects += objects
+        self._parts += parts
+        return parts
+
+    def is_unchanged(self) -> bool:
+        """Return True if it is certain that no value has changed, at any depth."""
+        parts = get_referents(*self._objects)
+        if len(parts) != len(self._parts) or not all(map(is_, parts, self._parts)):
+            return False
+        if self._sized and [*map(len, self._sized)] != self._lengths:
+            return False
+        if self._dicts and [*chain.from_iterable(self._dicts)] != self._keys:
+            return False
+        try:
+            return not (self._states and any(map(ObjectState.has_changed, self._states)))
+        except UnsupportedValue:
+            return False
+
+    def count_holders(self) -> int:
+        """Count the references that other code has to the objects in the values, if those are unchanged."""
+        found = sum(map(getrefcount, self._objects))
+        found += sum(map(getrefcount, map(_value_of, self._states)))
+        # Each object is in a list or a state, and is either in `values` or both a part and in its parent.
+        expected = (_OWN_REFERENCES + 3) * (len(self._objects) + len(self._states))
+        expected += len(self._sized) + len(self._dicts) - len(self.values) + self._unwatched
+        return found - expected
+
+    def are_all_held(self) -> bool:
+        """Return True if other code holds each of the values itself."""
+        return min(map(getrefcount, self.values)) > _OWN_REFERENCES + 1
+
+    def find_held(self, check: Callable[[], None], is_unchanged: bool) -> list[bool]:
+        """Return for each value whether other code holds a part of it. This ends the watch.
+
+        `is_unchanged` is what that method has returned.
+        """
+        holders = self.count_holders()
+        values = self.values
+        for objects in self._objects, self._parts, self._sized, self._dicts, self._keys:
+            objects.clear()
+        self._states.clear()
+        counts = [count - _OWN_REFERENCES - 1 for count in map(getrefcount, values)]
+        if is_unchanged and sum(counts) == holders:
+            return [*map(gt, counts, repeat(0))]
+        watches = (Watch([values[at]], self._trusts_frozen, check) for at in range(len(values)))
+        return [watch.count_holders() > 1 for watch in watches]  # One holder is `values`.
