@@ -16,9 +16,9 @@ number means that other code holds the object, and may yet change it.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from gc import get_referents
-from itertools import chain, compress, repeat
+from itertools import chain, compress, islice, repeat
 from operator import attrgetter, gt, is_
 from sys import getrefcount
 from types import FunctionType
@@ -64,6 +64,17 @@ def is_constant(value: Any, trusts_frozen: bool, depth: int = 0) -> bool:
     return CONSTANT_CLASSES.issuperset(map(type, parts)) or all(
         is_constant(part, trusts_frozen, depth + 1) for part in parts
     )
+
+
+def _pieces(items: list[Any], check: Callable[[], None]) -> Iterable[list[Any]]:
+    """Split a long list, and call `check` before each piece. A single call would block all threads."""
+
+    def split() -> Iterator[list[Any]]:
+        for start in range(0, len(items), _UNCHECKED_OBJECTS):
+            check()
+            yield items[start : start + _UNCHECKED_OBJECTS]
+
+    return (items,) if len(items) <= _UNCHECKED_OBJECTS else split()
 
 
 class Watch:
@@ -116,9 +127,8 @@ class Watch:
         level, depth, seen = self.values, 0, set[int]()
         while level:
             deeper: list[Any] = []
-            for start in range(0, len(level), _UNCHECKED_OBJECTS):
-                check()
-                some = level[start : start + _UNCHECKED_OBJECTS]
+            check()
+            for some in _pieces(level, check):
                 classes = {*map(type, some)}
                 for cls in classes - CONSTANT_CLASSES:
                     objects = some
@@ -163,39 +173,57 @@ class Watch:
         self._parts += parts
         return parts
 
-    def is_unchanged(self) -> bool:
+    def is_unchanged(self, check: Callable[[], None]) -> bool:
         """Return True if it is certain that no value has changed, at any depth."""
-        parts = get_referents(*self._objects)
-        if len(parts) != len(self._parts) or not all(map(is_, parts, self._parts)):
+        parts, count = iter(self._parts), 0
+        for objects in _pieces(self._objects, check):
+            count += len(now := get_referents(*objects))
+            if not all(map(is_, now, parts)):
+                return False
+        if count != len(self._parts):
             return False
-        if self._sized and [*map(len, self._sized)] != self._lengths:
-            return False
-        if self._dicts and [*chain.from_iterable(self._dicts)] != self._keys:
-            return False
+        for sized, lengths in zip(
+            _pieces(self._sized, check), _pieces(self._lengths, check), strict=True
+        ):
+            if [*map(len, sized)] != lengths:
+                return False
+        count = 0
+        for dicts in _pieces(self._dicts, check):
+            keys = [*chain.from_iterable(dicts)]
+            if keys != (
+                self._keys if dicts is self._dicts else self._keys[count : count + len(keys)]
+            ):
+                return False
+            count += len(keys)
         try:
-            return not (self._states and any(map(ObjectState.has_changed, self._states)))
+            for state in self._states:
+                check()
+                if state.has_changed():
+                    return False
         except UnsupportedValue:
             return False
+        return True
 
-    def count_holders(self) -> int:
+    def count_holders(self, check: Callable[[], None]) -> int:
         """Count the references that other code has to the objects in the values, if those are unchanged."""
-        found = sum(map(getrefcount, self._objects))
-        found += sum(map(getrefcount, map(_value_of, self._states)))
+        objects, found = iter(self._objects), 0
+        for start in range(0, len(self._objects), _UNCHECKED_OBJECTS):
+            if start:
+                check()
+            found += sum(map(getrefcount, islice(objects, _UNCHECKED_OBJECTS)))
+        if self._states:
+            found += sum(map(getrefcount, map(_value_of, self._states)))
         # Each object is in a list or a state, and is either in `values` or both a part and in its parent.
         expected = (_OWN_REFERENCES + 3) * (len(self._objects) + len(self._states))
         expected += len(self._sized) + len(self._dicts) - len(self.values) + self._unwatched
         return found - expected
-
-    def are_all_held(self) -> bool:
-        """Return True if other code holds each of the values itself."""
-        return min(map(getrefcount, self.values)) > _OWN_REFERENCES + 1
 
     def find_held(self, check: Callable[[], None], is_unchanged: bool) -> list[bool]:
         """Return for each value whether other code holds a part of it. This ends the watch.
 
         `is_unchanged` is what that method has returned.
         """
-        holders = self.count_holders()
+        holders = self.count_holders(check)
         values = self.values
         for objects in self._objects, self._parts, self._sized, self._dicts, self._keys:
             objects.clear()
@@ -204,4 +232,4 @@ class Watch:
         if is_unchanged and sum(counts) == holders:
             return [*map(gt, counts, repeat(0))]
         watches = (Watch([values[at]], self._trusts_frozen, check) for at in range(len(values)))
-        return [watch.count_holders() > 1 for watch in watches]  # One holder is `values`.
+        return [watch.count_holders(check) > 1 for watch in watches]  # One holder is `values`.
