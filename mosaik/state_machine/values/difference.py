@@ -61,9 +61,15 @@ def _paired_parts(shape: Shape, now: Any, then: Any) -> Iterable[tuple[Any, Any]
             pairs += zip(values[count:], repeat(then.default_factory()))
         return pairs
     try:
-        (names, parts), (old_names, old_parts) = shape.split(now), shape.split(then)
+        old_names, old_parts = shape.split(then)
+    except UnsupportedValue:  # A default need not be storable.
+        return ()
+    try:
+        names, parts = shape.split(now)
     except UnsupportedValue:
         return None
+    if shape.may_change and not shape.is_object and shape.split(then)[1] != old_parts:
+        return ()  # The encoder of a registered type gives other bytes each time.
     if len(parts) != len(old_parts) or {*names} != {*old_names}:
         return None
     if not names:

@@ -55,8 +55,11 @@ class Sums(Machine, name="sums", events=[Vector]):
 
     @query
     def scaled(self, by: Vector) -> Vector:
+        return self.rows["a"] * by
+
+    @query
+    def scale(self, by: Vector) -> None:
         self.rows["a"][:] *= by
-        return self.rows["a"]
 
 
 async def test_registered_array_is_an_argument_state_a_result_and_an_event(
@@ -69,8 +72,9 @@ async def test_registered_array_is_an_argument_state_a_result_and_an_event(
         with pytest.raises(Rejected):
             await client.execute(Sums.add(-2 * vector))
         assert (await client.execute(Sums.add(vector))).result.tolist() == [2, 4]
-        for _ in range(2):
-            assert (await client.query(Sums.scaled(vector))).tolist() == [2, 8]
+        with pytest.raises(ConfigError, match=r"a query modified Sums\.rows"):
+            await client.query(Sums.scale(vector))
+        assert (await client.query(Sums.scaled(vector))).tolist() == [2, 8]
         assert (await anext(watch(client, type=Vector, since=0))).value.tolist() == [1, 2]
 
 
