@@ -41,7 +41,7 @@ class Glance(list[Any]):
 
     def add_flat(self, record: Any) -> bool:
         """Do what `add` does, for a record that has only atoms."""
-        if _kind_of(type(record)) != _ATTRIBUTES:
+        if _kind_of(record.__class__) != _ATTRIBUTES:
             return self.add(record)
         self += (state := record.__dict__), state.copy()
         return True
@@ -50,7 +50,7 @@ class Glance(list[Any]):
         """Copy the objects in a value. Return False, and add nothing, if it is large or has unusual ones."""
         pending, start = [value], len(self)
         for each in pending:
-            kind = _kind_of(type(each))
+            kind = _kind_of(each.__class__)
             if kind == _ATTRIBUTES:
                 self += (state := each.__dict__), state.copy()
                 parts = state.values()

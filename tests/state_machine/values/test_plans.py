@@ -22,7 +22,7 @@ from mosaik.machines.machine.rows import templates
 from mosaik.state_machine.values import keys, plans, shapes, stream
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.planting import Change, edits
+from tests.planting import Change, edits, wraps
 from tests.state_machine.values import generative, timed_records
 from tests.state_machine.values.everyday import Declared, Node, Plan, Point, Price, describe
 
@@ -270,6 +270,14 @@ def test_writing_a_large_value_ends_when_the_time_is_up() -> None:
         Codec(Order).cells.encode([Order() for _ in range(100)], "value", check)
 
 
+def _forgetting_given(builder):
+    def forgetful(self, names):
+        build = builder(self, names)
+        return lambda parts: build([*parts[:-2], (), parts[-1]])
+
+    return forgetful
+
+
 _write: Final = plans.PlannedWriter._write
 BUGS: Final[dict[str, Change]] = {
     "a shared object is written twice": edits(_write, "id(value) in objects", "False"),
@@ -288,9 +296,7 @@ BUGS: Final[dict[str, Change]] = {
     "a flat record keeps a retired field": edits(_write, " and not plan.retired", ""),
     "a zone loses its name": edits(_write, "is UTC", "== UTC"),
     "a time loses its fold": edits(plans.PlannedWriter._write_utc, "0, fold", "0, 0"),
-    "a model forgets which fields it was given": edits(
-        templates._template_of, "(read(at))", "(read(at)[:0] if name == FIELDS_SET else read(at))"
-    ),
+    "a model forgets which fields it was given": wraps(shapes._Model.builder, _forgetting_given),
     "a template reads another structure": edits(
         templates.Templates.read,
         "structure_of(tokens))",
