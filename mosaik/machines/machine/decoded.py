@@ -18,6 +18,7 @@ from threading import Lock
 from typing import Any, Final
 
 from mosaik.machines.machine.rows.collection import Cell
+from mosaik.state_machine.protocol.long_queries import CacheDict
 from mosaik.state_machine.values.stream import pack
 from mosaik.state_machine.values.watch import Watch
 
@@ -68,7 +69,7 @@ class DecodedCache:
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self.immutable: Final[dict[Cell, Any]] = {}
+        self.immutable: Final[dict[Cell, Any]] = CacheDict()
         self.size = self.clock = 0
         self._blocks: Final = OrderedDict[object, Block]()
         self._batch = Block([], [], 0)
