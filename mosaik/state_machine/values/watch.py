@@ -45,7 +45,7 @@ _MAX_CONSTANT_CLASSES: Final = 1024
 
 def is_constant(value: Any, trusts_frozen: bool, depth: int = 0) -> bool:
     """Return True if nothing in a value can change. See `Watch` for `trusts_frozen`."""
-    cls: Any = type(value)
+    cls: Any = value.__class__
     shape = None if cls in CONSTANT_CLASSES else shape_of(cls)
     if (
         cls in CONSTANT_CLASSES
