@@ -33,8 +33,11 @@ class Outside:
         self.running: Access | None = None
         self._loop_thread: Final = get_ident()
 
+    def is_on_loop(self) -> bool:
+        return get_ident() == self._loop_thread
+
     def _run_at_risk(self) -> Access | None:
-        return None if get_ident() == self._loop_thread else self.running
+        return None if self.is_on_loop() else self.running
 
     def refusal(self, error: ConfigError) -> ConfigError:
         """Return `error` for a refused write, and fail any command or migration running on another thread.
