@@ -1,13 +1,14 @@
-# The targets need only Python 3.11 or newer with pip, and make. They install everything else into a virtual
+# The targets need only Python 3.14 or newer with pip, and make. They install everything else into a virtual
 # environment in this clone, and update it when pyproject.toml or constraints.txt changes.
 
-PYTHON ?= python3
+# .python-version names the newest Python for which every backend has a driver.
+PYTHON ?= $(firstword $(shell command -v python$$(cat .python-version)) python3)
 VENV ?= .mosaik/venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt
 SOURCES := mosaik tests bench migrations examples
 
-KEY := $(shell cat pyproject.toml constraints.txt | cksum | cut -d' ' -f1)
+KEY := $(shell cat pyproject.toml constraints.txt .python-version | cksum | cut -d' ' -f1)
 USER_STAMP := $(VENV)/.user-$(KEY)
 DEV_STAMP := $(VENV)/.dev-$(KEY)
 DOCS_STAMP := $(VENV)/.docs-$(KEY)
@@ -157,17 +158,16 @@ soak: $(DEV_STAMP)
 lock:
 	@$(PYTHON) -m venv .mosaik/lock
 	@.mosaik/lock/bin/python -m pip install --quiet uv
-	@.mosaik/lock/bin/uv pip compile --quiet --universal --python-version 3.11 --no-annotate \
+	@.mosaik/lock/bin/uv pip compile --quiet --universal --python-version 3.14 --no-annotate \
 		--custom-compile-command 'make lock' --output-file constraints.txt \
 		--extra all --group install --group dev --group docs pyproject.toml $(ARGS)
 
 clean:
 	rm -rf .mosaik .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist
 
-# Python 3.11's pip is too old for dependency groups, so it is upgraded first. An isolated build would not
-# use the locked versions.
+# An isolated build would not use the locked versions.
 $(USER_STAMP):
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "mosaik needs Python 3.11 or newer; name one with PYTHON=...")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14) and "mosaik needs Python 3.14 or newer; name one with PYTHON=...")'
 	@echo "Installing mosaik and its backends into $(VENV)" >&2
 	@$(PYTHON) -m venv $(VENV)
 	@$(INSTALL) pip hatchling editables

@@ -21,7 +21,7 @@ jobs:
       fail-fast: false
       matrix:
         # pip-audit skips the lines of the lock that are for another version of Python.
-        python: ["3.11", "3.15"]
+        python: ["3.14", "3.15"]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:

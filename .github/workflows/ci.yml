@@ -39,7 +39,7 @@ jobs:
           fetch-depth: 0  # the rolling upgrade installs the previous release
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: sudo apt-get update && sudo apt-get install --yes strace
       - run: bash .ci/run
 
@@ -55,7 +55,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: pip install --constraint constraints.txt '.[testing,containers]' ./examples/mosaik-storage-pg
       - run: pytest -ra
         working-directory: examples/mosaik-storage-pg
@@ -66,8 +66,8 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { os: macos-15, python: "3.12", tests: tests/windows/portable.txt }
-          - { os: windows-2025, python: "3.12", tests: tests/windows/portable.txt }
+          - { os: macos-15, python: "3.14", tests: tests/windows/portable.txt }
+          - { os: windows-2025, python: "3.14", tests: tests/windows/portable.txt }
           - { os: ubuntu-24.04, python: "3.15", tests: tests/interpreter.txt }
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60

@@ -1,5 +1,5 @@
 # Build from the repository's root:  docker build -f deploy/docker/Dockerfile -t mosaik:0.17.0.dev0 .
-FROM python:3.13-slim AS build
+FROM python:3.14-slim AS build
 
 # Every backend, and whatever else the guides use on a node. For a smaller image, name fewer:
 #   --build-arg EXTRAS=cli,monitoring,s3,sql,uvloop
@@ -17,7 +17,7 @@ RUN python -m venv /opt/mosaik \
         --build-constraint constraints.txt ".[${EXTRAS}]" \
     && cp constraints.txt /opt/mosaik/constraints.txt
 
-FROM python:3.13-slim
+FROM python:3.14-slim
 
 # A new Docker volume takes its owner and mode from the directory that it is mounted on.
 RUN groupadd --gid 10001 mosaik \

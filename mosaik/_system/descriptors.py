@@ -149,7 +149,7 @@ def _unshare(loop: Any) -> None:
     if poller is not None and type(poller).__name__ == "epoll" and not poller.closed:
         with type(poller)() as private:
             os.dup2(private.fileno(), poller.fileno(), inheritable=False)
-        # Python 3.11 leaves signals directed at the old socket, whose number is about to be reused.
+        # Signals may still be directed at the old socket, whose number is about to be reused.
         with suppress(ValueError):  # Only the main thread may change that.
             other = signal.set_wakeup_fd(-1)
             if other != loop._csock.fileno():

@@ -1,6 +1,6 @@
 """Directories, what is at a path, and whether a path still leads to what was opened.
 
-After any error, `Path.glob` finds nothing from Python 3.13, and `Path.exists` returns False from 3.14.
+After any error, `Path.glob` finds nothing, and `Path.exists` returns False.
 A store that cannot be reached for a moment would then pass for one that was never created. The functions
 here raise instead.
 """

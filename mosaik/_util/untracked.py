@@ -1,6 +1,6 @@
 """Hiding a container from the cyclic garbage collector, without a change of the process's `gc` settings.
 
-A full collection visits every item of every list, and from Python 3.14 of every dict, while all threads wait.
+A full collection visits every item of every list and dict, while all threads wait.
 Python skips tuples of plain values, but each write would copy them. Only the C API can exempt a list.
 """
 

@@ -1,13 +1,8 @@
 """Single Zstandard frames, as snapshots, backups and pages of results store them."""
 
-import sys
+from compression import zstd
 
 from mosaik.errors import CodecError
-
-if sys.version_info >= (3, 14):
-    from compression import zstd as zstd  # noqa: PLC0414 - the tests use it
-else:
-    from backports import zstd as zstd  # noqa: PLC0414 - the tests use it
 
 
 def compress(plain: bytes, *, with_checksum: bool = False) -> bytes:

@@ -161,10 +161,7 @@ def _bytes(given: object) -> bytes:
         return bytes(_exactly(int, each) for each in cast("list[object]", given))
     # The command `base64` breaks long lines.
     text = _exactly(str, given).replace("\n", "").replace("\r", "")
-    data = a2b_base64(text, strict_mode=True)
-    if len(text) != (len(data) + 2) // 3 * 4:  # Python 3.11 lets excess padding pass.
-        raise ValueError
-    return data
+    return a2b_base64(text, strict_mode=True)
 
 
 #: For each type of field: a conversion that raises ValueError, and what it expects.

@@ -1,6 +1,6 @@
 """A name that is imported only for type checkers fails only where mosaik needs its value.
 
-Each test runs with ``from __future__ import annotations``, and from Python 3.14 also without that line.
+Each test runs with ``from __future__ import annotations``, and also without that line.
 """
 
 import sys
@@ -50,8 +50,6 @@ _NUMBERS = count()
 @pytest.fixture(params=["future", "lazy"])
 def load(request: pytest.FixtureRequest) -> Iterator[Load]:
     """Give a function that runs some code as a module."""
-    if request.param == "lazy" and sys.version_info < (3, 14):
-        pytest.skip("needs Python 3.14")
     first_line = "from __future__ import annotations" if request.param == "future" else ""
     module = ModuleType(f"annotated_{next(_NUMBERS)}")
     sys.modules[module.__name__] = module

@@ -22,7 +22,7 @@ pytest.importorskip("gevent")
 
 
 def python(*arguments: str) -> subprocess.CompletedProcess[str]:
-    # Python 3.12 and later warn about every fork of a process that has threads.
+    # Python warns about every fork of a process that has threads.
     command = [sys.executable, "-W", "ignore:This process", *arguments]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=50)
 

@@ -15,7 +15,7 @@ from tests.docs.pages import ROOT
 
 def run(program: str, argument: object) -> str:
     """Run a program of `tests.blocking.programs`, which must succeed without any warning."""
-    # Python 3.12 and later warn about every fork of a process that has threads.
+    # Python warns about every fork of a process that has threads.
     options = ["-W", "error", "-W", "ignore:This process"]
     command = [sys.executable, *options, "-m", "tests.blocking.programs", program, str(argument)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=50)

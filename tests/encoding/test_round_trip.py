@@ -157,7 +157,6 @@ def test_undefined_name_in_an_annotation_is_a_codec_error() -> None:
         require_round_trip(msgspec.defstruct("Order", [("note", "Missing")]))
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="the type statement needs Python 3.12")
 def test_type_alias_is_followed_and_a_recursive_one_is_refused() -> None:
     names: dict[str, Any] = {}
     exec("type Pair[T] = tuple[int, T]; type Json = int | list[Json]", names)

@@ -15,7 +15,7 @@ from zlib import crc32
 
 from blake3 import blake3
 
-from mosaik._util.zstd import zstd
+from compression import zstd
 from mosaik.admin.force_new import plan as recovery
 from mosaik.cli.log.dump import entry_fields, format_payload
 from mosaik.config import Config

@@ -22,6 +22,4 @@ RELEASE: Final = f"release-{_MAJOR}.{_MINOR - 1 if IS_DEVELOPMENT else _MINOR}"
 def unpack(name: str) -> None:
     """Extract a recorded archive, such as the nodes of a `RELEASE`, into the working directory."""
     with tarfile.open(RECORDED / f"{name}.tar.xz") as archive:
-        # The argument `filter` is missing before Python 3.11.4.
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall()
+        archive.extractall(filter="fully_trusted")

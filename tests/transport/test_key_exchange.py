@@ -20,12 +20,7 @@ def only_p384(secret: SecretKey) -> ssl.SSLContext:
 
 
 def test_x25519_is_preferred_unless_the_default_is_better() -> None:
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ecdh_curve("X25519")
-    except ssl.SSLError:  # Python 3.11.2, as in Debian 12, cannot select it.
-        assert not certificates.prefers_x25519()
-    else:
-        assert certificates.prefers_x25519() == (ssl.OPENSSL_VERSION_INFO < (3, 5))
+    assert certificates.prefers_x25519() == (ssl.OPENSSL_VERSION_INFO < (3, 5))
 
 
 def test_x25519_is_not_offered_by_a_host_that_forbids_it(monkeypatch: pytest.MonkeyPatch) -> None:

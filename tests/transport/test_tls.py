@@ -97,7 +97,7 @@ async def fixed_reply_server(context: ssl.SSLContext | None, answer: bytes) -> A
         writer.transport.abort()
         if task is not None:
             await asyncio.wait([task])
-    await server.wait_closed()  # Since Python 3.12, this waits for the connections.
+    await server.wait_closed()  # This waits for the connections.
 
 
 def reply_of_another_protocol() -> bytes:

@@ -17,7 +17,7 @@ from packaging.requirements import Requirement
 from tests.run import ROOT
 
 HOME: Final = ROOT / ".mosaik/windows"
-_VERSION: Final = "3.12"
+_VERSION: Final = "3.14"
 _BASE: Final = HOME / "python"
 _VENV: Final = HOME / "venv"
 _LINKER: Final = "x86_64-w64-mingw32-ld"

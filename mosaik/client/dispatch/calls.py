@@ -27,7 +27,6 @@ from mosaik.state_machine.protocol.events import Follower
 BATCH_CALLS: Final = 128
 #: The value of the call that closes or probes the session.
 CLOSE_SESSION: Final = object()
-# Python 3.11 is slow to look up the member of an enum.
 COMMAND: Final = Kind.COMMAND
 EVENTS: Final = Kind.EVENTS
 STRONG_QUERY: Final = Kind.STRONG_QUERY

@@ -38,10 +38,6 @@ from mosaik.protocol.clients.wire import (
     parts_codec,
 )
 
-# Python 3.11 is slow to look up the member of an enum.
-_PARTS: Final = Outcome.PARTS
-_RESULT: Final = Outcome.RESULT
-_RESULTS: Final = Outcome.RESULTS
 #: Creates an `Applied` at half the cost of its constructor.
 _new_int: Final[Callable[..., Applied[Any]]] = int.__new__
 
@@ -73,9 +69,9 @@ class Receiver:
             for reply in replies.items:
                 if reply.index > seen:
                     seen = reply.index
-                if reply.outcome is _RESULTS:
+                if reply.outcome is Outcome.RESULTS:
                     seen = max(seen, self._on_results(reply))
-                elif reply.outcome is _PARTS:
+                elif reply.outcome is Outcome.PARTS:
                     self._on_parts(reply, replies.cluster)
                 else:
                     self.on_reply(self._table.take_answered([reply.id]), reply)
@@ -169,9 +165,9 @@ class Receiver:
     def on_reply(self, batch: CallBatch, reply: Reply) -> None:
         """Handle the reply to a batch of one call."""
         outcome = reply.outcome
-        if outcome is _RESULT or outcome is Outcome.ERROR:
+        if outcome is Outcome.RESULT or outcome is Outcome.ERROR:
             try:
-                if outcome is _RESULT:
+                if outcome is Outcome.RESULT:
                     results = self._decode(batch, (reply.data,))
                     _set_cause(results[0], reply)
                     self._resolve(batch, results, reply.index)

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from mosaik._util.zstd import zstd
+from compression import zstd
 from tests.etcd.differential.endpoint import Endpoint
 from tests.etcd.differential.normal_form import Json, Step
 from tests.etcd.differential.workload import Workload

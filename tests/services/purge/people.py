@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from mosaik import Machine, Table, command, query
-from mosaik._util.zstd import zstd
+from compression import zstd
 from tests.storage.snapshots.frames import ZSTD_MAGIC
 
 MARK: Final = "erase.me@example.com"

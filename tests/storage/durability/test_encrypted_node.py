@@ -22,7 +22,7 @@ from mosaik import (
     GroupTerminated,
     Network,
 )
-from mosaik._util.zstd import zstd
+from compression import zstd
 from mosaik.cli import main
 from mosaik.config import Config
 from mosaik.errors import CorruptEntry, StorageMismatch

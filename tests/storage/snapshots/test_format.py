@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from blake3 import blake3
 
-from mosaik._util.zstd import zstd
+from compression import zstd
 from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
 from mosaik.machines import Map
 from mosaik.primitives.hard_state import SnapshotMetadata

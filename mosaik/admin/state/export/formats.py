@@ -64,7 +64,6 @@ def _arrow_values(heading: Heading, values: list[Any]) -> list[Any]:
 
 
 def _write_csv(file: BinaryIO, headings: list[Heading], batches: Batches) -> None:
-    # Before Python 3.12, the module `csv` writes None and an empty text alike.
     file.write(f"{','.join(_quoted(each.name) for each in headings)}\n".encode())
     for batch in batches:
         rows = zip(*map(_csv_cells, headings, batch), strict=True)

@@ -94,7 +94,7 @@ class _Csv(RowFile):
     is_text = True
     _names: Sequence[str] = ()
 
-    def rows(self) -> Iterator[tuple[list[str], bytes]]:
+    def rows(self) -> Iterator[tuple[Sequence[str | None], bytes]]:
         source = bytearray()
 
         def lines() -> Iterator[str]:
@@ -104,14 +104,14 @@ class _Csv(RowFile):
                 yield line.decode(errors="replace")  # `cells` refuses it.
 
         csv.field_size_limit(_MAX_ROW_BYTES)
-        reader = csv.reader(lines(), strict=True)
+        reader = csv.reader(lines(), strict=True, quoting=csv.QUOTE_NOTNULL)
         try:
             for texts in reader:
                 if not self._names:
                     _decode_text(bytes(source))
-                    self._names = _distinct(texts)
+                    self._names = _distinct([each or "" for each in texts])
                 elif texts or len(self._names) == 1:
-                    yield texts or [""], bytes(source)
+                    yield texts or [None], bytes(source)
                 source.clear()
                 self.position = reader.line_num + 1
         except csv.Error as error:
@@ -122,24 +122,15 @@ class _Csv(RowFile):
             return
         raise ValueError(problem) if self._names else ColumnError(problem)
 
-    def cells(self, row: tuple[list[str], bytes]) -> dict[str, Any]:
+    def cells(self, row: tuple[Sequence[str | None], bytes]) -> dict[str, Any]:
         texts = row[0]
-        source = _decode_text(row[1])
+        _decode_text(row[1])  # It refuses what is not UTF-8.
         if len(texts) != len(self._names):
             raise ValueError(
                 f"the row has {len(texts)} cells, and the header has {len(self._names)}; separate "
                 "cells with commas, and put quotes around a cell that contains one"
             )
-        if '"' not in source:
-            return {name: text or None for name, text in zip(self._names, texts, strict=True)}
-        # Before Python 3.13, the module `csv` does not tell an empty cell from "".
-        cells: dict[str, Any] = {}
-        at = 0
-        for name, text in zip(self._names, texts, strict=True):
-            quotes = 2 + text.count('"') if source.startswith('"', at) else 0
-            cells[name] = text if text or quotes else None
-            at += len(text) + quotes + 1
-        return cells
+        return dict(zip(self._names, texts, strict=True))
 
 
 class _Parquet(RowFile):

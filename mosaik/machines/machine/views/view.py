@@ -127,7 +127,7 @@ class ContainerView:
         return self.copy()
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Any:
-        # From Python 3.13, `dataclasses.asdict` ignores `__class__`. It copies a view as an unknown object,
+        # `dataclasses.asdict` ignores `__class__`. It copies a view as an unknown object,
         # which would leave the records in it unconverted. So it gets the real container for another try.
         caller = calling_frame().f_back
         if caller is not None and caller.f_code is getattr(_ASDICT, "__code__", None):

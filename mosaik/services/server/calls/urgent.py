@@ -17,8 +17,6 @@ from mosaik.services.server.calls.served import ServedGroup
 from mosaik.state_machine.values.result_codec import NO_ERROR, NO_RESULT
 from mosaik.transport.contract import Link
 
-# Python 3.11 is slow to look up the member of an enum.
-_RESULTS: Final = Outcome.RESULTS
 
 
 class UrgentCommands:
@@ -75,7 +73,7 @@ class UrgentCommands:
 
     def _reply_to(self, id_: int, result: Any, index: int) -> Reply:
         if (encoded := OutcomeCodec.encode_small([result])) is not None:
-            return Reply(id_, _RESULTS, encoded, index)
+            return Reply(id_, Outcome.RESULTS, encoded, index)
         if report_if_denied(self._group.running, result):
             return Reply(id_, Outcome.ERROR, OutcomeCodec.encode_error(result), index)
         return Reply(

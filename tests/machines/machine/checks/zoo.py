@@ -90,9 +90,6 @@ class Open(StrEnum):
         member._name_, member._value_ = value.upper(), value
         return member
 
-    def __deepcopy__(self, memo):
-        return self  # Python 3.11.2 would look the member up by its name, which the class lacks.
-
 
 class Address(TypedDict):
     city: str
