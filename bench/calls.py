@@ -46,7 +46,7 @@ class _Validated(BaseModel):
 
 class _Node(BaseModel):
     number: int
-    child: "_Node | None" = None
+    child: _Node | None = None
 
 
 class _Payment(BaseModel):

@@ -29,7 +29,7 @@ def install(directory: Path, commit: str) -> Path:
     pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-build-isolation"]
     try:
         subprocess.run(git, check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         raise NotRun(f"this needs git and a clone that has the commit {commit}") from None
     subprocess.run([*pip, "--target", str(target), str(source)], check=True, capture_output=True)
     return target

@@ -118,9 +118,7 @@ def _on_off(enabled: bool) -> str:
 
 
 @asynccontextmanager
-async def _start(
-    growth: Growth, keys: int, machine: str | None = None
-) -> AsyncGenerator[_Load, None]:
+async def _start(growth: Growth, keys: int, machine: str | None = None) -> AsyncGenerator[_Load]:
     settings = {"enabled": growth.snapshots}
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as directory:
         cluster = Cluster(

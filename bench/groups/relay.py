@@ -33,7 +33,7 @@ async def routes(directory: Path, delay: float = 0.0) -> AsyncGenerator[list[Rou
         yield direct_routes()
         return
     addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * _ROUTES)]
-    delayed = list(map(Route, addresses[:_ROUTES], addresses[_ROUTES:]))
+    delayed = list(map(Route, addresses[:_ROUTES], addresses[_ROUTES:], strict=False))
     pairs = [f"{each.public}={each.listen}" for each in delayed]
     relay = Process([sys.executable, "-m", __name__, str(delay), *pairs], log=directory / "relay")
     await relay.start()

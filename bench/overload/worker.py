@@ -95,7 +95,7 @@ class _Worker:
                     began = monotonic() + TIMER_SECONDS
                     while await self._group.query(Shop.last_rung(), Consistency.WEAK) < number:
                         await asyncio.sleep(0.02)
-        except (MosaikError, TimeoutError):
+        except MosaikError, TimeoutError:
             return monotonic() - began, False
         return max(monotonic() - began, 0.0), True
 

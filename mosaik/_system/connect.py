@@ -18,7 +18,7 @@ async def connect(sock: socket.socket, ip: str, port: int) -> None:
     else:
         try:
             sock.connect((ip, port))
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             writable, descriptor = asyncio.Event(), sock.fileno()
             loop.add_writer(descriptor, writable.set)
             try:

@@ -86,7 +86,7 @@ def make_private_directory(path: Path) -> None:
 def stat_if_exists(path: Path) -> os.stat_result | None:
     try:
         return path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

@@ -95,7 +95,7 @@ class CodeFiles:
     """
 
     #: The instance of a process that can be reloaded. Elsewhere, each machine has its own.
-    of_process: ClassVar["CodeFiles | None"] = None
+    of_process: ClassVar[CodeFiles | None] = None
 
     def __init__(self, directory: str = "") -> None:
         self._directory: Final = directory
@@ -111,7 +111,7 @@ class CodeFiles:
         self._on_disk: Final[dict[str, tuple[Stamp, bytes]]] = {}
 
     @classmethod
-    def around(cls, module: str) -> "CodeFiles":
+    def around(cls, module: str) -> CodeFiles:
         """Return a `CodeFiles` that also tracks the package of ``module``, which defines a state machine.
 
         This reads no file yet.

@@ -84,7 +84,7 @@ def ask_node(home: Path, timeout: float) -> Result:
         return Result(Outcome.FAILED, "a node cannot be reloaded on Windows; restart it")
     try:
         connection = local_socket.connect(socket_name(home), timeout, owned=home)
-    except (ConnectionRefusedError, FileNotFoundError):
+    except ConnectionRefusedError, FileNotFoundError:
         return Result(
             Outcome.NO_NODE,
             f"no `mosaik node` runs for {home} on this host; start it, or pass its --config or "
@@ -105,6 +105,6 @@ def ask_node(home: Path, timeout: float) -> Result:
             return msgspec.json.decode(answer.readline(MAX_RESULT), type=Result)
         except TimeoutError:
             problem = f"the reload has not ended within {timeout:g} s, and goes on"
-        except (ConnectionError, msgspec.MsgspecError):
+        except ConnectionError, msgspec.MsgspecError:
             problem = "the node or its command has ended during the reload"
     return Result(Outcome.UNKNOWN, f"{problem}; see the node's log and `mosaik status`")

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from mosaik.client.corrections import CorrectedRow
 
 
-def change_fields(change: "RowChange | CorrectedRow") -> dict[str, Any]:
+def change_fields(change: RowChange | CorrectedRow) -> dict[str, Any]:
     """Return the JSON fields of a changed row: its attribute, its key, and its values before and after.
 
     A value that does not exist, such as the value before an insert, is left out.
@@ -22,7 +22,7 @@ def change_fields(change: "RowChange | CorrectedRow") -> dict[str, Any]:
     return {"attribute": change.attribute, **present}
 
 
-def format_change(change: "RowChange | CorrectedRow") -> list[str]:
+def format_change(change: RowChange | CorrectedRow) -> list[str]:
     """Format a change as the lines of a diff. Only the parts that have changed are shown."""
     row = change.attribute + ("" if change.key is None else f"[{value_text(change.key)}]")
     before, after = (

@@ -101,7 +101,7 @@ def parent_witness_files() -> LockedFiles | None:
     """
     try:
         return msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode).witness_files
-    except (KeyError, msgspec.MsgspecError):
+    except KeyError, msgspec.MsgspecError:
         return None
 
 

@@ -69,7 +69,7 @@ class EventBuffer:
         )
         return hmac.digest(shared_secret_of(self._target), scope, "sha256")
 
-    def restarted(self, since: int | None) -> "EventBuffer":
+    def restarted(self, since: int | None) -> EventBuffer:
         """Cancel this buffer's request, and return an empty buffer that watches the same keys.
 
         The new buffer starts after the revision ``since``. It accepts events from whichever cluster replies

@@ -145,7 +145,7 @@ class Lease:
         sent_at = self._loop.time()
         try:
             is_alive = await execute_urgent(self._target, Renew(self.id))
-        except (Offline, OutcomeUnknown, QueryOffline):
+        except Offline, OutcomeUnknown, QueryOffline:
             await asyncio.sleep(RETRY_DELAY)
             return
         if not is_alive:

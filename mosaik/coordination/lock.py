@@ -122,7 +122,7 @@ class Lock:
         reply = asyncio.ensure_future(execute(self._target, request))
         try:
             claim = await asyncio.shield(reply)
-        except (asyncio.CancelledError, MosaikError):
+        except asyncio.CancelledError, MosaikError:
             await clean_up(self._withdraw(request, reply))
             raise
         if claim is None:

@@ -253,7 +253,7 @@ class Gossip:
         try:
             with self.budget.spending():
                 self._enqueue_message(neighbour, codec.decode(frame))
-        except (CodecError, ProtocolViolation):  # the link closes itself on these errors
+        except CodecError, ProtocolViolation:  # the link closes itself on these errors
             self._discard_work(neighbour)
             raise
         if not neighbour.has_badge and self.budget.delay() > _MAX_DELAY:

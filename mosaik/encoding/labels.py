@@ -82,7 +82,7 @@ def encoded_default(default: Any) -> str | None:
         return None
     try:
         return Codec[Any](Any).encode_canonical(default).hex()
-    except (CodecError, NotImplementedError):  # a sentinel, which is encoded by omitting the field
+    except CodecError, NotImplementedError:  # a sentinel, which is encoded by omitting the field
         return None
 
 

@@ -150,7 +150,7 @@ class _Builder:
             done = [each(item) for each, item in zip(cycle(inner), items)]
             if not is_map:
                 return container_header(0x90, 0xDC, len(done)) + b"".join(order(done))
-            pairs = order(map(bytes.__add__, done[::2], done[1::2]))
+            pairs = order(map(bytes.__add__, done[::2], done[1::2], strict=False))
             return container_header(0x80, 0xDE, len(pairs)) + b"".join(pairs)
 
         return convert

@@ -109,7 +109,7 @@ def _record_splitter(cls: Any) -> Callable[[Any], Sequence[Any]] | None:
         return None
     try:
         fields = fields_of(cls)
-    except (NameError, TypeError):  # No declared type has such a class.
+    except NameError, TypeError:  # No declared type has such a class.
         return None
     if is_attrs_class(cls):  # In a part of type `Any`, msgspec drops the private fields.
         fields = tuple(it for it in fields if not it.name.startswith("_"))

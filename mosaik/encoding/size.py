@@ -59,7 +59,7 @@ def close_size(atoms: Sequence[Any]) -> int:
     if size <= _PIECE_BYTES:
         try:
             return len(_encode(atoms)) - (1 if len(atoms) < 16 else 5)
-        except (OverflowError, UnicodeError):
+        except OverflowError, UnicodeError:
             return sum(map(_size_of_atom, atoms))
     if (middle := len(atoms) // 2) == 0:
         return _size_of_atom(atoms[0])

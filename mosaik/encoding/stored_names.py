@@ -30,7 +30,7 @@ def stored_names(cls: Any) -> Mapping[str, str]:
         return _of_members(cls)
     try:
         fields = fields_of(cls) if is_record(cls) else ()
-    except (NameError, TypeError):  # Declaring such a class reports it.
+    except NameError, TypeError:  # Declaring such a class reports it.
         return {}
     renamed = {it.name: it.stored_name for it in fields if it.stored_name != it.name}
     for name, stored in renamed.items():

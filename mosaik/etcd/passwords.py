@@ -122,7 +122,7 @@ class Passwords:
         try:
             encoded = urlsafe_b64decode(public)
             claims = claims_codec.decode(encoded)
-        except (ValueError, CodecError):
+        except ValueError, CodecError:
             return None
         issuer = config.keys.find(claims.issuer)
         # The holder of a credential can compute its token without asking `log_in`.

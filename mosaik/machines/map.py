@@ -104,7 +104,7 @@ def _equal(one: Any, other: Any) -> bool:
     """Return True if two values are equal. A failed comparison, as with `Decimal("sNaN")`, is False."""
     try:
         return bool(one == other)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise  # depends on this process, so other replicas could get a different result
     except Exception:  # noqa: BLE001 - __eq__ may raise anything; a committed command must not fail
         return False

@@ -182,7 +182,7 @@ def block_context(stream: bytes, number: int) -> bytes:
 
 async def encrypt_stream(
     key: EncryptionKey, stream: bytes, pieces: AsyncIterable[bytes]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Encrypt the bytes of ``pieces`` in blocks of `BLOCK_SIZE`, and yield each encrypted block.
 
     ``stream`` is a unique name for the data, which is authenticated with each block. The encryption runs on a
@@ -193,7 +193,7 @@ async def encrypt_stream(
         yield await run_in_thread(partial(key.encrypt, block, block_context(stream, next(numbers))))
 
 
-async def in_blocks(pieces: AsyncIterable[bytes], size: int) -> AsyncGenerator[bytes, None]:
+async def in_blocks(pieces: AsyncIterable[bytes], size: int) -> AsyncGenerator[bytes]:
     """Yield the same bytes in blocks of this size, and then a shorter block that may be empty."""
     pending = bytearray()
     async for piece in pieces:

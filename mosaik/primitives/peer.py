@@ -88,7 +88,7 @@ def verify(peer: PeerId, message: bytes, signature: bytes) -> bool:
     """Return True if `signature` is the signature of `message` by `peer`."""
     try:
         Ed25519PublicKey.from_public_bytes(peer).verify(signature, message)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

@@ -382,5 +382,5 @@ def _describe(point: EntryPoint) -> Backend:
 def _is_importable(module: str) -> bool:
     try:
         return find_spec(module) is not None
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return False

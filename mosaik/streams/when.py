@@ -53,7 +53,7 @@ class Subscribed:
         count = sum(satisfies(entry, self._predicates) for entry in self._peers.value)
         return (count >= self._minimum) != self._is_negated
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         yield from self._peers.until(lambda _: self.is_condition_met()).__await__()
 
 

@@ -20,7 +20,7 @@ def parse_strict_object(raw: bytes) -> dict[str, Any]:
     """
     try:
         value: dict[str, Any] = json.loads(raw.decode(), object_pairs_hook=_unique)
-    except (UnicodeDecodeError, json.JSONDecodeError):  # their attributes hold the input
+    except UnicodeDecodeError, json.JSONDecodeError:  # their attributes hold the input
         raise ValueError("not JSON in UTF-8") from None
     except RecursionError:
         raise ValueError(f"nested more than {MAX_DEPTH} levels deep") from None

@@ -164,7 +164,7 @@ def _holds_key(path: Path, secret: SecretKey) -> bool:
     try:
         with path.open("rb") as file:
             return bytes.fromhex(file.read(_MAX_FILE).decode("ascii")) == secret.reveal()
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return False
 
 

@@ -138,7 +138,7 @@ class Listener:
                 with tracking:
                     accepted_socket, _ = self._socket.accept()
                     track_socket(accepted_socket.fileno())
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 self._pause(_RETRY_DELAY)

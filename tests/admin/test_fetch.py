@@ -366,7 +366,7 @@ async def test_object_that_is_listed_but_unreadable_ends_the_restore(
 ) -> None:
     await shipped.fill()
 
-    async def refuse(*_: object) -> AsyncGenerator[bytes, None]:
+    async def refuse(*_: object) -> AsyncGenerator[bytes]:
         yield b""
         raise SnapshotUnavailable("denied")
 

@@ -45,7 +45,7 @@ async def make_backup(
 ) -> Path:
     """Write a backup in which each group has a snapshot of entry 5, and the entries up to 10."""
 
-    async def frames() -> AsyncGenerator[bytes, None]:
+    async def frames() -> AsyncGenerator[bytes]:
         encoder = BackupEncoder()
         yield encoder.start(BackupHeader(0, "", "", PEER, hot=True))
         for number in range(groups):
@@ -235,7 +235,7 @@ async def test_fetch_starts_at_a_lasting_base_if_it_keeps_losing_the_interim_one
     await log.put_run(bucket, 10, 100)
     interim, get = [await log.put_base(bucket, 20, 20)], FileSnapshotStore.get
 
-    async def replace_first(store: Any, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def replace_first(store: Any, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         if name == interim[-1].name:
             await bucket.delete(interim[-1:])
             index = interim[-1].last + 1

@@ -348,7 +348,7 @@ def test_history_of_clients_is_linearizable_under_faults() -> None:
                             history.end(operation, await client.query(request))
                         else:
                             history.end(operation, (await client.execute(request)).result)
-                    except (Offline, QueryOffline):
+                    except Offline, QueryOffline:
                         history.discard(operation)
                 await asyncio.sleep(rng.uniform(0, 0.1))
 

@@ -347,7 +347,7 @@ async def test_backup_holds_every_acknowledged_command(tmp_path: Path, members: 
 async def test_faulty_backup_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, members: Members
 ) -> None:
-    async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
+    async def stream(*_args: object) -> AsyncGenerator[bytes]:
         yield data[:20]
         if fault == "interrupted":
             (link,) = member.network.groups()._clients._operators
@@ -368,7 +368,7 @@ async def test_faulty_backup_leaves_no_file(
 async def test_member_refuses_a_third_backup_and_still_serves_its_status(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
+    async def stream(*_args: object) -> AsyncGenerator[bytes]:
         yield b"x"
 
     monkeypatch.setattr(handlers, "stream_group", stream)
@@ -387,7 +387,7 @@ async def test_member_refuses_a_third_backup_and_still_serves_its_status(
 async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_backup(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
-    async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
+    async def stream(*_args: object) -> AsyncGenerator[bytes]:
         for _ in range(100):
             yield b"x"
 

@@ -3,7 +3,6 @@
 import enum
 import itertools
 import math
-import sys
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, make_dataclass

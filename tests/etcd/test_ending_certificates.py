@@ -50,7 +50,7 @@ class Visitor(ExitStack):
             link = self._context.wrap_socket(connected, server_hostname=host, session=self._session)
             self.enter_context(link).sendall(_PUT)
             status = link.recv(4096)[9:12]
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return b""
         self._session, self.has_resumed = self._session or link.session, bool(link.session_reused)
         return status

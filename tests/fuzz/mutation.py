@@ -34,7 +34,7 @@ def mutate(data: bytes, rng: Random, mutate_raw: Mutator) -> bytes:
             if isinstance(tree, list | dict):
                 encoded: bytes = form.encode(_mutate_value(cast("Any", tree), rng, mutate_raw))
                 return encoded
-        except (msgspec.MsgspecError, TypeError, ValueError, RecursionError):
+        except msgspec.MsgspecError, TypeError, ValueError, RecursionError:
             pass
     return mutate_raw(data, rng)
 

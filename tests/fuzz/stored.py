@@ -10,12 +10,12 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Iterator
+from compression import zstd
 from typing import Any, Final
 from zlib import crc32
 
 from blake3 import blake3
 
-from compression import zstd
 from mosaik.admin.force_new import plan as recovery
 from mosaik.cli.log.dump import entry_fields, format_payload
 from mosaik.config import Config

@@ -43,7 +43,7 @@ async def stall(address: str, context: ssl.SSLContext | None, data: bytes) -> Li
         reader, writer = await asyncio.open_connection(
             host, int(port), ssl=context, server_hostname="" if context else None
         )
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         return None
     writer.write(data)
     return reader, writer
@@ -53,7 +53,7 @@ async def wait_closed(reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     """Wait until the node closes the connection."""
     try:
         await reader.read()
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         pass
     finally:
         writer.transport.abort()

@@ -372,7 +372,7 @@ def shrink(
     return ShrinkResult(scenario, best.result, runs)
 
 
-def _candidates(best: Scenario, duration: float) -> Generator[Scenario, bool | None, None]:
+def _candidates(best: Scenario, duration: float) -> Generator[Scenario, bool | None]:
     """Yield ever smaller scenarios. The caller sends back whether each one still fails."""
     # Replace the minimums with a fixed duration. With fewer faults and clients a correct group might
     # never reach them. If missing them was the failure, there is nothing to shrink.

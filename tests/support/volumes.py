@@ -20,7 +20,7 @@ def disk(place: Path, size: str) -> Generator[Resize]:
     place.mkdir()
     try:
         mount("-t", "tmpfs", "-o", f"size={size}", "mosaik-test")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("only root can mount a small disk")
     try:
         yield lambda larger: mount("-o", f"remount,size={larger}")

@@ -65,7 +65,7 @@ class RawClient(NamedTuple):
         async with asyncio.timeout(10):
             try:
                 return await self.reader.read()
-            except (ConnectionError, ssl.SSLError):
+            except ConnectionError, ssl.SSLError:
                 return b""
             finally:
                 self.writer.transport.abort()

@@ -103,7 +103,7 @@ class StateReader:
             raise no_rows_error()
         return replay.state()
 
-    def history(self, attribute: str, key: Any = ...) -> Generator[RowChange, None, None]:
+    def history(self, attribute: str, key: Any = ...) -> Generator[RowChange]:
         """Yield each change of an attribute's rows, oldest first.
 
         Args:
@@ -140,7 +140,7 @@ class StateReader:
         with self._progress("loading the snapshot", None), closing(chunks):
             return Replay(self._log.header.snapshot, chunks)
 
-    def _entries(self, replay: Replay) -> Generator[Entry[Any], None, None]:
+    def _entries(self, replay: Replay) -> Generator[Entry[Any]]:
         covered = replay.moment.index
         runs = self._log.read_entries()
         with self._progress("reading the log", self._log.header.count) as advance, closing(runs):

@@ -77,6 +77,6 @@ def key_matcher(wanted: Any) -> Callable[[Any], bool]:
         return lambda _: True
     try:
         parsed = json.loads(wanted) if type(wanted) is str else to_json(wanted)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         parsed = wanted
     return lambda key: to_json(key) in (wanted, parsed)

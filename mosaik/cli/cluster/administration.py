@@ -248,7 +248,7 @@ async def _upgrade(operator: Operator) -> int:
     """
     try:
         return await operator.upgrade()
-    except (GroupTerminated, OutcomeUnknown):
+    except GroupTerminated, OutcomeUnknown:
         if (await operator.status()).pending_changes:
             raise
     return await operator.upgrade()

@@ -29,7 +29,7 @@ def format_value(value: object, of: Any = Any, *, indent: int | None = None) -> 
         text = json.dumps(msgspec.to_builtins(_simplify(value), enc_hook=_convert))
         # NaN and Infinity are not JSON, so they become strings.
         return json.dumps(json.loads(text, parse_constant=str), indent=indent)
-    except (TypeError, ValueError, NotImplementedError, RecursionError):
+    except TypeError, ValueError, NotImplementedError, RecursionError:
         return json.dumps(repr(value))
 
 

@@ -66,7 +66,7 @@ class Result(msgspec.Struct, frozen=True):
     def is_success(self) -> bool:
         return self.outcome in (Outcome.DEPLOYED, Outcome.UNCHANGED)
 
-    def despite(self, problems: Sequence[str]) -> "Result":
+    def despite(self, problems: Sequence[str]) -> Result:
         """Return this result with messages about further problems. Any problem makes a success fail."""
         outcome = Outcome.FAILED if problems and self.is_success else self.outcome
         return Result(outcome, "\n".join([*problems, self.message]))

@@ -70,7 +70,7 @@ class _Bucket(SnapshotStoreConformance):
 
 
 async def _check_long_listing(store: SnapshotStore) -> None:
-    async def content() -> AsyncGenerator[bytes, None]:
+    async def content() -> AsyncGenerator[bytes]:
         yield b""
 
     names = [f"{number:04}" for number in range(_MANY)]

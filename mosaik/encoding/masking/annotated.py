@@ -54,7 +54,7 @@ class _Annotated(Declared):
     itself, because it compares the instances by identity.
     """
 
-    def __init__(self, annotations: Iterable[Any], known: dict[str, list["_Annotated"]]) -> None:
+    def __init__(self, annotations: Iterable[Any], known: dict[str, list[_Annotated]]) -> None:
         self._annotations = [*annotations]
         self._members = [it for each in self._annotations for it in _members_of(each)]
         self._known = known

@@ -47,9 +47,9 @@ class Parts(NamedTuple):
         other: The type of every part that is not in ``named``.
     """
 
-    key: "Declared"
-    named: Mapping[Any, "Declared | None"]
-    other: "Declared"
+    key: Declared
+    named: Mapping[Any, Declared | None]
+    other: Declared
 
 
 class Declared:

@@ -35,7 +35,7 @@ def _defaults(cls: type, name: str, names: dict[str, Any]) -> Iterator[ast.expr]
     """Yield the expression of a field's default, if the source of its class has one."""
     try:
         statement = ast.parse(textwrap.dedent(inspect.getsource(cls))).body[0]
-    except (OSError, SyntaxError, TypeError):
+    except OSError, SyntaxError, TypeError:
         return
     for line in statement.body if isinstance(statement, ast.ClassDef) else ():
         if not (isinstance(line, ast.AnnAssign) and ast.unparse(line.target) == name):

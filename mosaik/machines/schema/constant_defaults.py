@@ -142,7 +142,7 @@ def _resolve(opname: str, name: str, function: FunctionType) -> Any:
     cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
     try:
         return cells[name].cell_contents if opname == "LOAD_DEREF" else _MISSING
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return _MISSING
 
 

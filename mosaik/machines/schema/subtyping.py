@@ -60,7 +60,7 @@ def _covers(wide: Alternative, narrow: Alternative) -> bool:
 
 
 def _covers_all(wide: tuple[Type, ...], narrow: tuple[Type, ...]) -> bool:
-    return len(wide) == len(narrow) and not any(map(uncovered, narrow, wide))
+    return len(wide) == len(narrow) and not any(map(uncovered, narrow, wide, strict=False))
 
 
 def steps_of(generic: Container | Reference) -> list[str]:

@@ -222,7 +222,7 @@ class CommandCodec:
         try:
             is_bounded = len(command) <= self._limit and not is_too_deep(command)
             return is_bounded and name_in(command) != NO_NAME
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             return False
 
     def check(self, payload: bytes, limit: int = MAX_VALUES) -> Any:

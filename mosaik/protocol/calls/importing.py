@@ -182,7 +182,7 @@ class Import:
         """
         try:
             yield
-        except (StopIteration, StopAsyncIteration):
+        except StopIteration, StopAsyncIteration:
             self._has_ended = True
         except Exception as error:
             if self._to_skip:
@@ -360,7 +360,7 @@ def _name_rows(numbers: Sequence[int]) -> str:
     members = set(numbers)
     firsts = [number for number in numbers if number - 1 not in members]
     lasts = [number for number in numbers if number + 1 not in members]
-    named = ", ".join(map(_name_range, firsts[:_MAX_RANGES], lasts))
+    named = ", ".join(map(_name_range, firsts[:_MAX_RANGES], lasts, strict=False))
     return named if len(firsts) <= _MAX_RANGES else f"{named} and others, {len(numbers)} in all"
 
 

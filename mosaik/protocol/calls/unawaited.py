@@ -81,5 +81,5 @@ def _is_attended(pending: Pending[Any]) -> bool:
     try:
         callbacks = pending._callbacks or ()  # pyright: ignore[reportPrivateUsage]
         return not all(isinstance(callback, Observer) for callback, _ in callbacks)
-    except (AttributeError, TypeError, ValueError):  # asyncio does not promise this attribute.
+    except AttributeError, TypeError, ValueError:  # asyncio does not promise this attribute.
         return True

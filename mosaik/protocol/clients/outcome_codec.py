@@ -113,7 +113,11 @@ class OutcomeCodec:
                 reraise_interruption(error)
                 cls = UnreadableRejection if is_error(item) else CodecError
                 results.append(cls(f"the client cannot decode the result: {error}. {_REMEDY}"))
-        return list(map(self._mark, results, requests)) if may_have_new_literals else results
+        return (
+            list(map(self._mark, results, requests, strict=False))
+            if may_have_new_literals
+            else results
+        )
 
     def _mark(self, result: Any, request: Any) -> Any:
         with suppress(RecursionError):  # A result that is nested so deeply stays as it is.
@@ -138,6 +142,6 @@ class OutcomeCodec:
         cls: Any = getattr(errors, name, None)
         try:
             error: object = cls(message)
-        except (TypeError, ValueError):  # A newer member's class, or one with more arguments.
+        except TypeError, ValueError:  # A newer member's class, or one with more arguments.
             error = None
         return error if isinstance(error, MosaikError) else MosaikError(f"{name}: {message}")

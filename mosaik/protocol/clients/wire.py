@@ -254,7 +254,7 @@ class Kind(IntEnum):
     UNKNOWN = -1
 
     @classmethod
-    def _missing_(cls, value: object) -> "Kind":
+    def _missing_(cls, value: object) -> Kind:
         return cls.UNKNOWN
 
 

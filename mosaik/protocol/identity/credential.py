@@ -137,7 +137,7 @@ class Credential:
         try:
             encoded = base64.b64decode(text.removeprefix(CREDENTIAL_MARK), b"-_", validate=True)
             return cls(*_parts_codec.decode(encoded))
-        except (ValueError, CodecError):
+        except ValueError, CodecError:
             pass  # The cause may quote a part of the secret.
         raise ConfigError(
             f"the credential is incomplete, or does not start with {CREDENTIAL_MARK!r}; copy it "

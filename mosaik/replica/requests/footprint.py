@@ -148,7 +148,7 @@ class Footprint:
         return total
 
 
-def _unfinished(reference: "ref[Request] | None") -> Request | None:
+def _unfinished(reference: ref[Request] | None) -> Request | None:
     request = None if reference is None else reference()
     return None if request is None or request.is_settled else request
 

@@ -191,7 +191,7 @@ def _are_plain(atoms: Sequence[Any]) -> bool:
     try:
         limit = MAX_RESULT_BYTES
         return size_against(atoms, limit) <= limit and len(encode_plain(atoms)) <= limit
-    except (OverflowError, UnicodeError):
+    except OverflowError, UnicodeError:
         return False
 
 

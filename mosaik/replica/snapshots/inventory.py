@@ -227,7 +227,7 @@ class Inventory:
             yield oldest
 
     @asynccontextmanager
-    async def writing(self) -> AsyncGenerator[None, None]:
+    async def writing(self) -> AsyncGenerator[None]:
         """Prevent the deletion of snapshot files during the block, in which the caller writes a new one."""
         async with self._deleting:
             self._writers += 1

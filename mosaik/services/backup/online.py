@@ -64,14 +64,12 @@ def _require_readable(running: RunningGroup) -> OpenedLog:
     return running.opened
 
 
-def stream_group(running: RunningGroup, history: bool = False) -> AsyncGenerator[bytes, None]:
+def stream_group(running: RunningGroup, history: bool = False) -> AsyncGenerator[bytes]:
     """Yield the bytes of a backup of one group."""
     return stream_groups([running], history)
 
 
-async def stream_groups(
-    groups: Sequence[RunningGroup], history: bool
-) -> AsyncGenerator[bytes, None]:
+async def stream_groups(groups: Sequence[RunningGroup], history: bool) -> AsyncGenerator[bytes]:
     """Yield the bytes of one backup of these groups of a node."""
     node = groups[0].node
     logs = {opened.store: opened for opened in map(_require_readable, groups)}
@@ -90,7 +88,7 @@ async def stream_groups(
 
 async def _encode(
     head: BackupHeader, groups: Sequence[RunningGroup], history: bool
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     encoder = BackupEncoder()
     start = encoder.start(head)  # It is sent once the first log is pinned.
     for running in groups:
@@ -105,7 +103,7 @@ async def _encode(
 
 async def _encode_log(
     encoder: BackupEncoder, running: RunningGroup, history: bool
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield one group's committed log as the frames of a backup file.
 
     If a majority has lost its in-memory log, no leader can say what is committed. The whole log is then

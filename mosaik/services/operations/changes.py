@@ -109,7 +109,7 @@ async def _complete_schema_work(running: RunningGroup) -> None:
             async with asyncio.timeout(running.leader_timeout):
                 await state.applied.until(applied.__lt__)
             await asyncio.sleep(_UPGRADE_INTERVAL)  # A busy group applies entries all the time.
-    except (TimeoutError, Offline, QueryOffline):
+    except TimeoutError, Offline, QueryOffline:
         raise OutcomeUnknown(
             "upgrade: the new schema is in force, but the work on its rows does not advance. It needs "
             "a leader that is not in safe mode. Calling it again is safe"

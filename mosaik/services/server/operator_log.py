@@ -40,7 +40,7 @@ class OperatorLog:
 
     def request(
         self, running: RunningGroup, caller: Caller | None, peer: PeerId, operation: Operation
-    ) -> "LoggedRequest":
+    ) -> LoggedRequest:
         """Return the object that writes the log lines of one request. Nothing is logged yet."""
         return LoggedRequest(self._recent, running, _describe(caller), peer, operation)
 

@@ -155,7 +155,7 @@ async def _authorize(
     # The operator connects again after `Offline`, and the handshake gives it the typed error.
     try:
         proved.check(running, entry)
-    except (PermissionDenied, InvalidTicket):
+    except PermissionDenied, InvalidTicket:
         raise Offline("the operator's key, credential or ticket is no longer valid") from None
 
 
@@ -205,7 +205,7 @@ async def _answer(
                     "this member is busy with other backups; try again, or use another member"
                 )
             async with backups:
-                await _send_blocks(link, cast("AsyncGenerator[bytes, None]", result))
+                await _send_blocks(link, cast("AsyncGenerator[bytes]", result))
             result = None
         return OperatorReply(ReplyKind.RESULT, msgspec.msgpack.encode(result))
     except MosaikError as error:
@@ -219,7 +219,7 @@ def _to_version_8(report: GroupReport) -> GroupReport:
     return replace(report, problems=tuple(kept))
 
 
-async def _send_blocks(link: Link, pieces: AsyncGenerator[bytes, None]) -> None:
+async def _send_blocks(link: Link, pieces: AsyncGenerator[bytes]) -> None:
     unacknowledged = 0
     async with aclosing(pieces):
         async for piece in pieces:

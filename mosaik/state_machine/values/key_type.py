@@ -38,10 +38,10 @@ class _Tuple(NamedTuple):
     one type for all positions.
     """
 
-    items: tuple["KeyType", ...]
+    items: tuple[KeyType, ...]
     is_variadic: bool
 
-    def item_types(self, length: int, *, may_be_short: bool) -> "tuple[KeyType, ...] | None":
+    def item_types(self, length: int, *, may_be_short: bool) -> tuple[KeyType, ...] | None:
         """Return the type at each position of a tuple, or None if it cannot have this length."""
         if self.is_variadic:
             return self.items * length
@@ -94,7 +94,7 @@ class KeyType:
         names = {"None" if cls is NoneType else cls.__name__ for cls in self.exact}
         return " | ".join(sorted({*names, *map(str, self._tuples)}))
 
-    def lenient(self) -> "KeyType":
+    def lenient(self) -> KeyType:
         """Return a copy for migrations, which lets an unconvertible key pass instead of raising."""
         lenient = copy(self)
         lenient._is_strict = False
@@ -169,7 +169,7 @@ class KeyType:
                 it if it.__class__ in of.exact else of._convert(it, is_bound=is_bound)
                 for of, it in zip(types, key, strict=True)
             ]
-            if all(map(is_, parts, key)):
+            if all(map(is_, parts, key, strict=False)):
                 return tuple(key)
             if found is _NO_MATCH and _NO_MATCH not in parts:
                 found = tuple(parts)
@@ -209,7 +209,7 @@ class KeyType:
         counts: list[int] = []
         for each in self._tuples:
             if types := each.item_types(len(prefix), may_be_short=True):
-                *closed, last = map(KeyType._short_tuples, types, prefix)
+                *closed, last = map(KeyType._short_tuples, types, prefix, strict=False)
                 counts += [] if any(closed) else [last]
         if not counts and self._is_strict:
             raise TypeError(

@@ -123,7 +123,7 @@ def stored_key(key: Any, sort_key: bytes) -> Any:
         return key if type(key.tzinfo) is timezone else key.replace(tzinfo=timezone(offset), fold=0)
     if isinstance(key, tuple):
         fixed = tuple([stored_key(each, sort_key) for each in parts])
-        return parts if all(map(is_, fixed, parts)) else fixed
+        return parts if all(map(is_, fixed, parts, strict=False)) else fixed
     return key
 
 

@@ -91,7 +91,7 @@ def _saved_parts(classes: Classes, value: Any) -> Sequence[Any] | int:
             return 0
         names, parts = shape.split(value)
         omitted = {*classes.omitted.get(shape.cls, ()), *_later_fields(cls)}
-    except (UnsupportedValue, NameError):  # The writer reports it.
+    except UnsupportedValue, NameError:  # The writer reports it.
         return 0
     if omitted:
         omitted.add(FIELDS_SET)  # It loses their names.

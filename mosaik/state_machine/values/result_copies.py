@@ -28,7 +28,7 @@ def copy_result(result: Any) -> Any:
                     return result.copy()
             elif cls is dict and _are_immutable(result) and _are_immutable(result.values()):
                 return result.copy()
-        except (UnsupportedValue, AttributeError):
+        except UnsupportedValue, AttributeError:
             pass  # An object has an attribute too many or too few. The general copy handles that.
         return detach(result) if isinstance(result, ERROR_RESULTS) else copy_value(result)
     except Exception as error:  # `deepcopy` runs the application's code.

@@ -21,7 +21,7 @@ def _encode(item: Any) -> bytes:
         return sort_key_of(item)
     try:
         return _codec.encode_canonical(item)
-    except (OverflowError, UnicodeEncodeError):  # State may hold what no command can.
+    except OverflowError, UnicodeEncodeError:  # State may hold what no command can.
         return ascii(item).encode()
 
 

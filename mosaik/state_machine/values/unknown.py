@@ -100,7 +100,7 @@ def replace_unknown_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
                     replace_unknown_literals(*each, done)
                     for each in zip(parts, types, strict=False)
                 ]
-                if not all(map(is_, replaced, parts)):
+                if not all(map(is_, replaced, parts, strict=False)):
                     empty = shape.new() if shape.is_mutable else None
                     done[id(value)] = shape.build(empty, names, replaced)
                 break

@@ -178,7 +178,7 @@ class Watch:
         parts, count = iter(self._parts), 0
         for objects in _pieces(self._objects, check):
             count += len(now := get_referents(*objects))
-            if not all(map(is_, now, parts)):
+            if not all(map(is_, now, parts, strict=False)):
                 return False
         if count != len(self._parts):
             return False

@@ -602,7 +602,7 @@ def _archive_watermark(watermark: Path | None) -> None:
         return
     try:
         watermark.replace(watermark.with_name(f"{watermark.name}.reset"))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return
     except OSError as error:
         raise StorageUnavailable(f"{watermark} cannot be renamed: {error.strerror}") from error

@@ -126,7 +126,7 @@ class EngineAccess:
             raise StorageFull(guard.obstacle, url=self.url)
         try:
             engine.commit(changes)
-        except (StorageFull, TooManyLogs):
+        except StorageFull, TooManyLogs:
             raise
         except BaseException as error:  # The outcome of an interrupted commit is unknown, too.
             if guard is not None and guard.must_outlast(error):

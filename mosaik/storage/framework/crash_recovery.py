@@ -220,7 +220,7 @@ def is_readable_after_fault(metadata: LogMetadata, segments: ReadSegments, max_i
             entry.index > last_pruned.index + 1 or entry.previous == last_pruned.checksum
             for entry in read(segments, first, max_index, sys.maxsize)
         )
-    except (Corruption, CorruptEntry):
+    except Corruption, CorruptEntry:
         return False
 
 

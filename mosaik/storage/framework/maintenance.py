@@ -150,7 +150,7 @@ def _contradicts_mark(log: GroupLog[Any], mark: LogId) -> bool:
     """Return True if ``mark``, the last acknowledged entry, differs from the readable entry at its index."""
     try:
         entry = log.get(mark.index)
-    except (CorruptEntry, StorageUnavailable):
+    except CorruptEntry, StorageUnavailable:
         return False  # The scan has reported it as corrupt already.
     return entry is not None and (entry.term, entry.checksum) != (mark.term, mark.checksum)
 

@@ -60,7 +60,7 @@ class Marks:
         """
         try:
             yield
-        except (StorageFull, TooManyLogs):
+        except StorageFull, TooManyLogs:
             self.acknowledge(group, mark)
             raise
 

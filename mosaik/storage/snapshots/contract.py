@@ -43,7 +43,7 @@ class SnapshotStore(Protocol):
         """
         ...
 
-    def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         """Yield the bytes of an object from `offset` on, in blocks of at most 16 MiB."""
         ...
 

@@ -50,7 +50,7 @@ class EncryptedSnapshotStore:
         async with aclosing(encrypt_stream(key, name.encode(), blocks)) as messages:
             await self.inner.put(_stored_name(name, key), messages)
 
-    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         key, (number, skip) = await self.key_of(name), divmod(offset, BLOCK_SIZE)
         size = BLOCK_SIZE + OVERHEAD
         async with (

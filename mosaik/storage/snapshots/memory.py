@@ -27,7 +27,7 @@ class MemorySnapshotStore:
         require_valid_name(name, self.url)
         self._objects[name] = [bytes(block) async for block in blocks]
 
-    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         require_valid_name(name, self.url)
         if name not in self._objects:
             raise SnapshotUnavailable(f"snapshot {name} does not exist", url=self.url)

@@ -44,7 +44,7 @@ class StallWatch:
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
         """Call `SnapshotStore.put`, and restart the stall timer whenever the store takes a block."""
 
-        async def feed() -> AsyncGenerator[bytes, None]:
+        async def feed() -> AsyncGenerator[bytes]:
             self._stop(call)
             async for block in blocks:
                 self._start(call)
@@ -56,7 +56,7 @@ class StallWatch:
             call = self._store.put(name, fed)
             await self.wait(call)
 
-    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         """Call `SnapshotStore.get`, and restart the stall timer whenever the store yields a block."""
         async with aclosing(self._store.get(name, offset)) as blocks:
             while (block := await self.wait(anext(blocks, None))) is not None:

@@ -134,7 +134,7 @@ def _exchange(
         pickle.dump((main, request), child.stdin)
         child.stdin.flush()
         reply: Observations | Exception = pickle.load(child.stdout)  # noqa: S301 - from our own child
-    except (OSError, EOFError, pickle.UnpicklingError):
+    except OSError, EOFError, pickle.UnpicklingError:
         reply = ChildProcessError(f"a process has ended, or hung for {_REPLY_SECONDS:g} s")
     finally:
         watchdog.cancel()

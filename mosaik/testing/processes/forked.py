@@ -208,7 +208,7 @@ async def fork_node(
     template = _take_template(conditions, lasting, Path(log.name))
     try:
         return await _fork(template, request, log, limit)
-    except (OSError, EOFError):
+    except OSError, EOFError:
         _refused.add(conditions)
         return None
 

@@ -170,12 +170,12 @@ class SnapshotStoreConformance(ABC):
         self._run(tmp_path, read)
 
 
-async def _stream(*blocks: bytes) -> AsyncGenerator[bytes, None]:
+async def _stream(*blocks: bytes) -> AsyncGenerator[bytes]:
     for block in blocks:
         yield block
 
 
-async def _large(*, then: Callable[[], Awaitable[None]]) -> AsyncGenerator[bytes, None]:
+async def _large(*, then: Callable[[], Awaitable[None]]) -> AsyncGenerator[bytes]:
     for _ in range(_LARGE):
         yield bytes(_MIB)
     await then()

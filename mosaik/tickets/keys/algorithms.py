@@ -307,7 +307,7 @@ class Rs256(PublicKey):
                 raise ConfigError(invalid)
             # This checks the exponent. With an exponent of 1, anyone could sign.
             key = parsed.public_numbers().public_key()
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             raise ConfigError(invalid) from None
         if not _MIN_RSA_BITS <= key.key_size <= _MAX_RSA_BITS:
             raise ConfigError(

@@ -129,7 +129,7 @@ def test_invalid_entries_do_harm_without_validation() -> None:
             patch.setattr("mosaik.consensus.raft.follower._validate_entries", skip_validation)
             try:
                 deliver(transcript, leader, follower, INVALID[defect](follower))
-            except (MosaikError, AssertionError):
+            except MosaikError, AssertionError:
                 continue
         assert follower.log.last != log, defect
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import difflib
 import json
 from collections.abc import Iterator
+from compression import zstd
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from compression import zstd
 from tests.etcd.differential.endpoint import Endpoint
 from tests.etcd.differential.normal_form import Json, Step
 from tests.etcd.differential.workload import Workload

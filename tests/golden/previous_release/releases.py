@@ -63,7 +63,7 @@ def require_previous() -> None:
     """Skip the test without the previous release, or fail it if ``MOSAIK_REQUIRE`` lists ``git-history``."""
     try:
         git("cat-file", "-e", PREVIOUS)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         reason = (
             f"this needs git and the commit {PREVIOUS:.8}; run `git fetch --unshallow` in a clone"
         )

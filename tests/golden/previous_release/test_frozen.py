@@ -29,7 +29,7 @@ def begins_with(new: Any, old: Any) -> bool:
     if not isinstance(old, list | tuple):
         return bool(new == old)
     items = cast("list[object]", old)
-    return len(new) >= len(items) and all(map(begins_with, new, items))
+    return len(new) >= len(items) and all(map(begins_with, new, items, strict=False))
 
 
 def is_extended(sample: str) -> bool:

@@ -116,7 +116,7 @@ async def roll_back_together(members: list[Member], to: list[Image]) -> None:
     hub = members[0].node.world.hub
     for each in members:
         hub.isolate(each.peer)
-    await asyncio.gather(*map(roll_back, members, to))
+    await asyncio.gather(*map(roll_back, members, to, strict=False))
     hub.heal()
 
 

@@ -108,7 +108,7 @@ async def running(
     *,
     online: bool = True,
     **policy: Any,
-) -> AsyncGenerator[AnyGroup, None]:
+) -> AsyncGenerator[AnyGroup]:
     """Run a group of one node in a data directory."""
     async with Members(directory) as members:
         member = await members.add(ALONE, directory=directory)

@@ -22,7 +22,7 @@ def make_inventory() -> Inventory:
 async def write(
     inventory: Inventory, index: int, checksum: int = 0, cluster: bytes = b"cluster"
 ) -> SnapshotRef:
-    async def chunks() -> AsyncGenerator[bytes, None]:
+    async def chunks() -> AsyncGenerator[bytes]:
         yield b"state"
 
     last = LogId(1, index, checksum or index)

@@ -126,7 +126,7 @@ class RefusesReads(FileSnapshotStore):
         self.refuses: Callable[[str], bool] = lambda _: False
         member.settings["snapshots"] = {"keep": 1, "store": self}
 
-    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         if self.refuses(name):
             raise SnapshotUnavailable("503 SlowDownRead")
         async with aclosing(super().get(name, offset)) as blocks:

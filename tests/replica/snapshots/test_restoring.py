@@ -89,7 +89,7 @@ async def test_start_reads_each_snapshot_once(tmp_path: Path) -> None:
     read = dict.fromkeys(sizes, 0)
 
     class CountingStore(FileSnapshotStore):
-        async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
             async for block in super().get(name, offset):
                 if offset != sizes[name] - archive._ENDING:  # Each periodic check reads the ending.
                     read[name] += len(block)
@@ -176,7 +176,7 @@ async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path, pa
     data = file.read_bytes()
     corrupt(file)
 
-    async def blocks() -> AsyncGenerator[bytes, None]:
+    async def blocks() -> AsyncGenerator[bytes]:
         yield data
 
     async def fetch(recorded: SnapshotRef) -> bool:

@@ -1,12 +1,12 @@
 """A machine with a marked value, and the search for that value in files."""
 
 import asyncio
+from compression import zstd
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from mosaik import Machine, Table, command, query
-from compression import zstd
 from tests.storage.snapshots.frames import ZSTD_MAGIC
 
 MARK: Final = "erase.me@example.com"

@@ -354,7 +354,9 @@ class Clients:
             self._require_no_gap(call)
         if isinstance(applied, AppliedRange):
             self._world.ledger.counts["batches"] += 1
-            results = list(map(Applied, self._indices(call, applied), applied.results))
+            results = list(
+                map(Applied, self._indices(call, applied), applied.results, strict=False)
+            )
         else:
             results = [applied]
         for request, result in zip(call.requests, results, strict=True):

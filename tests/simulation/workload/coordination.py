@@ -273,7 +273,7 @@ class _Application:
 
         async def work() -> None:
             steps = (self._use_keys, self._increment, self._read_weakly, self._use_lease)
-            await asyncio.gather(*map(self._repeat, steps, (1, 3, 1, 1)))
+            await asyncio.gather(*map(self._repeat, steps, (1, 3, 1, 1), strict=False))
             self.is_idle = True
 
         await asyncio.gather(work(), self._watch())
@@ -327,7 +327,7 @@ class _Application:
         operation = history.begin(key, request, client=self.name)
         try:
             result = await call
-        except (Offline, QueryOffline):
+        except Offline, QueryOffline:
             history.discard(operation)
             raise
         history.end(operation, result)

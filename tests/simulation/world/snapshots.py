@@ -52,7 +52,7 @@ class SimSnapshotStore:
         disk.snapshots.sync()
         self._context.trace(f"{disk.name} stores {name}")
 
-    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         await self._access_disk()
         content = self._disk.snapshots.visible.get(name)
         if content is None:

@@ -8,6 +8,7 @@ import re
 import shutil
 import sqlite3
 import tempfile
+from compression import zstd
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -22,7 +23,6 @@ from mosaik import (
     GroupTerminated,
     Network,
 )
-from compression import zstd
 from mosaik.cli import main
 from mosaik.config import Config
 from mosaik.errors import CorruptEntry, StorageMismatch

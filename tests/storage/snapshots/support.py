@@ -17,7 +17,7 @@ LAST: Final = LogId(2, 40, 0xC0FFEE)
 METADATA: Final = SnapshotMetadata(b"cluster", 1000, bootstrapped=2, first_command=3)
 
 
-async def stream(*blocks: bytes) -> AsyncGenerator[bytes, None]:
+async def stream(*blocks: bytes) -> AsyncGenerator[bytes]:
     for block in blocks:
         yield block
 

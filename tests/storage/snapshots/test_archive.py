@@ -47,7 +47,7 @@ async def test_second_snapshot_of_an_index_keeps_the_first(archive: SnapshotArch
 async def test_write_stores_nothing_if_chunks_raise(
     archive: SnapshotArchive, tmp_path: Path
 ) -> None:
-    async def failing() -> AsyncGenerator[bytes, None]:
+    async def failing() -> AsyncGenerator[bytes]:
         yield CHUNKS[1]
         raise KeyError("in snapshot()")
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 import struct
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
 import pytest
 from blake3 import blake3
 
-from compression import zstd
 from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
 from mosaik.machines import Map
 from mosaik.primitives.hard_state import SnapshotMetadata

@@ -120,7 +120,7 @@ async def test_server_error_is_reported_by_its_code_alone() -> None:
 
 @pytest.mark.slow
 async def test_failure_after_several_parts_publishes_nothing(endpoint: str) -> None:
-    async def failing() -> AsyncGenerator[bytes, None]:
+    async def failing() -> AsyncGenerator[bytes]:
         for _ in range(6):
             yield bytes(8 << 20)
         raise KeyError

@@ -21,12 +21,12 @@ class KeepsFirstVersion(MemorySnapshotStore):
 
 
 class IgnoresOffset(MemorySnapshotStore):
-    def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         return super().get(name)
 
 
 class ReadsWholeObject(MemorySnapshotStore):
-    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         yield b"".join(self._objects.get(name, []))[offset:]
 
 

@@ -31,7 +31,12 @@ def _write_parquet(file: BinaryIO, headings: list[Heading], batches: Batches) ->
                 writer.write_table(arrow.Table.from_batches(group))
                 group = []
                 size = 0
-            arrays = map(arrow.array, map(_arrow_values, headings, batch), schema.types)
+            arrays = map(
+                arrow.array,
+                map(_arrow_values, headings, batch, strict=False),
+                schema.types,
+                strict=False,
+            )
             group.append(arrow.record_batch([*arrays], schema=schema))
             size += group[-1].nbytes
         writer.write_table(arrow.Table.from_batches(group))
@@ -66,7 +71,7 @@ def _arrow_values(heading: Heading, values: list[Any]) -> list[Any]:
 def _write_csv(file: BinaryIO, headings: list[Heading], batches: Batches) -> None:
     file.write(f"{','.join(_quoted(each.name) for each in headings)}\n".encode())
     for batch in batches:
-        rows = zip(*map(_csv_cells, headings, batch), strict=True)
+        rows = zip(*map(_csv_cells, headings, batch, strict=False), strict=True)
         file.write("".join(f"{','.join(row)}\n" for row in rows).encode())
 
 
@@ -106,7 +111,7 @@ def _write_jsonl(file: BinaryIO, headings: list[Heading], batches: Batches) -> N
     names = [each.name for each in headings]
     encoder = msgspec.json.Encoder()
     for batch in batches:
-        rows = zip(*map(_json_values, headings, batch), strict=True)
+        rows = zip(*map(_json_values, headings, batch, strict=False), strict=True)
         file.write(encoder.encode_lines([dict(zip(names, row, strict=True)) for row in rows]))
 
 

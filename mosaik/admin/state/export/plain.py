@@ -136,7 +136,7 @@ class Plain:
         for each in _containers(of, mappings=False):
             if each.name == "tuple" and len(each.arguments) == len(value):
                 types = each.arguments
-        items = [*map(self.json, value, types)]
+        items = [*map(self.json, value, types, strict=False)]
         return sorted(items, key=json_text) if issubclass(cls, set | frozenset) else items
 
     def _object(self, value: Any, of: Type) -> Any:

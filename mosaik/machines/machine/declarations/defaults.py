@@ -43,7 +43,7 @@ class Defaults(NamedTuple):
         """
         return {key: refusal for key, (flag, refusal) in self.contradicted.items() if flag in flags}
 
-    def without_unfit(self) -> "Defaults":
+    def without_unfit(self) -> Defaults:
         """Return a copy without the recorded defaults that this code's types do not allow.
 
         Only a migration may see those defaults.

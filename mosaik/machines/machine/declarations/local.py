@@ -104,7 +104,7 @@ class LocalValues:
     def __init__(self, values: dict[str, Any]) -> None:
         self.values: Final = values
 
-    def __deepcopy__(self, memo: object) -> "LocalValues":
+    def __deepcopy__(self, memo: object) -> LocalValues:
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:

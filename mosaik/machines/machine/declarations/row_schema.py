@@ -81,7 +81,7 @@ class RowSchema(NamedTuple):
                 for field in (*fields_of(cls), *private_fields_of(cls)):
                     yield StoredField(cls, tag, field, field.stored_name in known)
 
-    def with_stored(self, version: int, stored: Schema) -> "RowSchema":
+    def with_stored(self, version: int, stored: Schema) -> RowSchema:
         """Return a copy which assumes that the state is stored with the schema `stored` at `version`.
 
         A migration passes the schema that this code's `Since` and `Retired` annotations give for that

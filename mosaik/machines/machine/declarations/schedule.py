@@ -159,7 +159,7 @@ def timers_in(rows: Rows) -> Iterator[Timer]:
     """Yield the timers in firing order."""
     if (timers := rows.collections.get(TIMERS)) is not None:
         for columns in timers.scan():
-            yield from map(_timer, *columns)
+            yield from map(_timer, *columns, strict=False)
 
 
 def timers_and_sequels(rows: Rows) -> Iterator[Timer]:

@@ -134,7 +134,7 @@ def _require_failure_handler(function: Any, on_failure: Any) -> None:
         raise refusal
     try:
         signature_of(on_failure).bind("", *parameters[len(by_name) :], **by_name)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise refusal from None
 
 

@@ -225,9 +225,9 @@ class _Walk:
         else:
             self._seen[id(value)] = value, value
             names, parts = shape.split(value)
-            new = [*map(self.convert, parts, self._types_of(value, names, parts, of))]
+            new = [*map(self.convert, parts, self._types_of(value, names, parts, of), strict=False)]
             converted = value
-            if not all(map(is_, new, parts)):
+            if not all(map(is_, new, parts, strict=False)):
                 if shape.is_mutable:
                     shape.refill(value, names, new)
                 else:

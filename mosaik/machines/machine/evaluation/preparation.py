@@ -280,7 +280,7 @@ class Preparation:
         """
         try:
             self._start_builds(())
-        except (DuplicateKey, TypeError):
+        except DuplicateKey, TypeError:
             if not outdated:
                 raise
             self._start_builds(outdated)

@@ -157,7 +157,7 @@ class Execution:
     async def _execute(self, call: bytes) -> None:
         try:
             result, error = await self._call(call)
-        except (KeyboardInterrupt, GeneratorExit):
+        except KeyboardInterrupt, GeneratorExit:
             raise  # These are meant for the owner of the event loop.
         except BaseException as raised:  # noqa: BLE001 - even `SystemExit` fails only the run
             result, error = None, raised

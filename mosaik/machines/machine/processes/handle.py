@@ -114,7 +114,7 @@ class ChildProcess:
         try:
             write_frame(process.stdin, data)
             data = read_frame(process.stdout)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self._close()
             raise ChildProcessError(_describe_exit(process.wait())) from None
         reply, files = decode_without_imports(data)

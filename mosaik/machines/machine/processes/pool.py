@@ -39,7 +39,7 @@ class ProcessPool:
         self._users = 0
 
     @staticmethod
-    def acquire(definition: Definition) -> "ProcessPool":
+    def acquire(definition: Definition) -> ProcessPool:
         """Return the pool for this machine class on the running event loop, and count the caller as a user.
 
         Call `release` after the caller's last task has ended or was cancelled.

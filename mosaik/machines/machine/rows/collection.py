@@ -120,7 +120,7 @@ class Collection:
         self._shards: dict[int, dict[Cell, Any]] = {}
         self._own_shards: dict[int, dict[Cell, Any]] = {}
 
-    def fork(self, low: Any = None, high: Any = None) -> "Collection":
+    def fork(self, low: Any = None, high: Any = None) -> Collection:
         """Return a copy, in a time that depends on the number of leaves.
 
         With `low` or `high`, the copy takes only the leaves of that range, and serves only to read the range.
@@ -129,7 +129,7 @@ class Collection:
         self._share_with(fork, low, high)
         return fork
 
-    def _share_with(self, fork: "Collection", low: Any = None, high: Any = None) -> None:
+    def _share_with(self, fork: Collection, low: Any = None, high: Any = None) -> None:
         first = 0 if low is None else bisect_right(self._bounds, low)
         last = len(self._bounds) if high is None else bisect_left(self._bounds, high, first)
         fork.count = self.count
@@ -143,7 +143,7 @@ class Collection:
         self._owner = object()
         self._own_shards = {}
 
-    def fork_keys(self) -> "Collection":
+    def fork_keys(self) -> Collection:
         """Return a cheap copy of this collection's keys, in which every value is None.
 
         The copy can be iterated in order, but does not support `find`.
@@ -222,7 +222,7 @@ class Collection:
         for columns in self.scan(low):
             yield from zip(*columns, strict=True)
 
-    def changed_since(self, fork: "Collection") -> Iterator[tuple[Any, Cell, Cell]]:
+    def changed_since(self, fork: Collection) -> Iterator[tuple[Any, Cell, Cell]]:
         """Yield the rows added or changed since the copy `fork` was made, and possibly some others."""
         shared = set(map(id, fork._leaves))
         for leaf in self._leaves:

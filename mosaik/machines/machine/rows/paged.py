@@ -68,14 +68,14 @@ class PagedCollection(Collection):
         for sort_keys, keys, _ in self.scan() if self.is_indexed else ():
             self._index_all(sort_keys, keys)
 
-    def fork(self, low: Any = None, high: Any = None) -> "PagedCollection":
+    def fork(self, low: Any = None, high: Any = None) -> PagedCollection:
         fork = PagedCollection(self._pool, is_indexed=self.is_indexed)
         self._share_with(fork, low, high)
         fork.key_length = self.key_length
         fork.hides_values = self.hides_values
         return fork
 
-    def fork_keys(self) -> "PagedCollection":
+    def fork_keys(self) -> PagedCollection:
         fork = PagedCollection(self._pool, is_indexed=False)
         self._share_with(fork)
         fork._shards.clear()
@@ -228,13 +228,13 @@ class PagedCollection(Collection):
         """Spread rows over full pages of at most `most` rows."""
         sort_keys, keys, values = columns
         starts, sizes = [0], [0]
-        for at, size in enumerate(map(_size_of, sort_keys, keys, values)):
+        for at, size in enumerate(map(_size_of, sort_keys, keys, values, strict=False)):
             rows = at - starts[-1] + 1
             if rows > most or not _fits(rows, sizes[-1] + size):
                 starts.append(at)
                 sizes.append(0)
             sizes[-1] += size
-        parts = map(slice, starts, [*starts[1:], None])
+        parts = map(slice, starts, [*starts[1:], None], strict=False)
         return [
             self._new_page((sort_keys[part], keys[part], values[part]), size)
             for part, size in zip(parts, sizes, strict=True)

@@ -55,7 +55,7 @@ class Page:
 
     __slots__ = ("__weakref__", "_pool", "columns", "count", "extent", "owner", "size")
 
-    def __init__(self, pool: "PagePool", extent: bytes = b"") -> None:
+    def __init__(self, pool: PagePool, extent: bytes = b"") -> None:
         self._pool = pool
         self.extent = extent
         self.owner: object = None

@@ -71,7 +71,7 @@ class Rows:
         self.heads: Final[dict[str, tuple[int, Cell]]] = {}
         self.collections: Final[dict[str, Collection]] = {}
 
-    def fork(self) -> "Rows":
+    def fork(self) -> Rows:
         """Return an independent copy, which another thread may use. It is a cheap copy-on-write copy."""
         fork = Rows(self.pool)
         fork.heads.update(self.heads)

@@ -31,7 +31,7 @@ def check_cron(expression: object, timezone: object) -> Cron:
     zone = str(timezone)
     try:
         ZoneInfo(zone)
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         raise ConfigError(
             f"timezone must be an IANA name such as 'Europe/Berlin', not {timezone!r:.100}"
         ) from None

@@ -40,7 +40,7 @@ class CheckedElements(Elements):
         """Iterate element by element, because the base class's decoding of blocks would skip the check."""
         for sort_keys, cells, stored in leaves:
             self.access.check()
-            keys, values = map(self.key, cells), map(self.value, sort_keys, stored)
+            keys, values = map(self.key, cells), map(self.value, sort_keys, stored, strict=False)
             yield (
                 keys
                 if what == KEYS

@@ -60,7 +60,7 @@ class Calls(NamedTuple):
     def of_kind(self, trees: Trees) -> Tree:
         return trees.queries if self.kind == "query" else trees.commands
 
-    def tagged_like(self, version: int, receiver: Trees) -> "Calls":
+    def tagged_like(self, version: int, receiver: Trees) -> Calls:
         """Return these calls, set to omit each class's `__tag__` where the receiver's schema expects none.
 
         The tag is the name that identifies a class in the encoding; see the module `tags`.
@@ -99,7 +99,7 @@ class Calls(NamedTuple):
         receiver: Trees,
         refused: Mapping[str, str] = {},
         added: Mapping[str, bytes] = {},
-    ) -> "Adapter | None":
+    ) -> Adapter | None:
         """Return an `Adapter` from this code's calls to the receiver's, or None if both agree."""
         if self.tree(version) == self.of_kind(receiver) and not refused:
             return None

@@ -64,10 +64,10 @@ class RecordNode:
     layout: Layout
     is_model: bool
     nested: Nested | None = None
-    fields: dict[str, "Part"] = field(default_factory=dict[str, "Part"])
+    fields: dict[str, Part] = field(default_factory=dict[str, "Part"])
 
     @cached_property
-    def keyed_fields(self) -> list[tuple[str | int, "Part"]]:
+    def keyed_fields(self) -> list[tuple[str | int, Part]]:
         """The fields with their encoded keys: names if the record is a map, and indices if it is an array."""
         if not self.layout.is_array:
             return [*self.fields.items()]
@@ -97,7 +97,7 @@ class Part:
     deleted: Deleted | None = None
     labels: set[str] = field(default_factory=set[str])
     meanings: dict[str, Meaning] = field(default_factory=dict[str, Meaning])
-    items: dict[str, "Part"] = field(default_factory=dict[str, "Part"])
+    items: dict[str, Part] = field(default_factory=dict[str, "Part"])
     records: dict[Layout, RecordNode] = field(default_factory=dict[Layout, RecordNode])
 
     @property
@@ -131,7 +131,7 @@ class Part:
         is_plain = self.default in _EMPTY or not _has_tags(self, set())
         return bytes.fromhex(self.default) if is_plain else None
 
-    def lacks(self, other: "Part") -> list[str]:
+    def lacks(self, other: Part) -> list[str]:
         """Return the names of the types in ``other``'s union that allow a value which this type refuses."""
         # The `str` of a `TextForm` takes only the texts of its members.
         general = [it for it in self.labels if not kind_of_constant(it)]
@@ -139,7 +139,7 @@ class Part:
         missing = other.members - self.members
         return sorted(it for it in missing if not any(covers(wide, it) for wide in general))
 
-    def is_encoded_like(self, other: "Part") -> bool:
+    def is_encoded_like(self, other: Part) -> bool:
         """Return True if this argument or field and ``other`` use the same encoding for values both allow.
 
         They do not if only one of them converts its values to text with a `TextForm`, which may add a prefix,
@@ -147,7 +147,7 @@ class Part:
         """
         return not any(it.startswith("text(") or it == "json" for it in self.labels ^ other.labels)
 
-    def is_decided_by_value(self, other: "Part") -> bool:
+    def is_decided_by_value(self, other: Part) -> bool:
         """Return True if one can tell from an encoded value alone whether this type and ``other`` allow it.
 
         The two are the types of one argument or field in two releases. A value that both types allow must
@@ -163,7 +163,7 @@ class Part:
         )
         return self.is_encoded_like(other) and (is_plain or not ours or not theirs)
 
-    def is_narrowed_by(self, other: "Part") -> bool:
+    def is_narrowed_by(self, other: Part) -> bool:
         """Return True if the type ``other`` refuses some values of this type, and decodes the rest alike."""
         return bool(other.lacks(self)) and self.is_decided_by_value(other)
 

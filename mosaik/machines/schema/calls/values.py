@@ -82,12 +82,12 @@ class _Position:
         self._records: Final = [record for part in parts for record in part.records.values()]
 
     @cached_property
-    def items(self) -> dict[str, "_Position"]:
+    def items(self) -> dict[str, _Position]:
         """The allowed types of the keys, values and items of the containers that may occur at this place."""
         return _merged(pair for part in self._parts for pair in part.items.items())
 
     @cached_property
-    def layouts(self) -> dict[bool, list[tuple[bytes, "_Fields"]]]:
+    def layouts(self) -> dict[bool, list[tuple[bytes, _Fields]]]:
         """The classes allowed at this place, each as the bytes that identify it and the types of its fields.
 
         Classes that are encoded as maps are under the key True, and those encoded as arrays under False.

@@ -108,7 +108,7 @@ class KeyIndex:
             buckets.clear()  # Only that makes a dict shrink.
 
     def rows(self) -> Iterator[BucketRow]:
-        return map(BucketRow, self._buckets, self._buckets.values())
+        return map(BucketRow, self._buckets, self._buckets.values(), strict=False)
 
     def load(self, row: BucketRow) -> None:
         self._buckets[row.number] = row.entries

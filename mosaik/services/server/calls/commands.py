@@ -32,7 +32,6 @@ from mosaik.state_machine.values.result_codec import (
 )
 from mosaik.transport.contract import Link
 
-
 #: What the applier may return instead of a result that the client receives as it is.
 _NOT_RESULTS: Final = (
     CachedResult,
@@ -192,7 +191,9 @@ class ClientCommands:
         `CodecError` to mean that the command was applied and its result lost.
         """
         try:
-            self._outbox.reply(id_, Outcome.RESULT, self._group.outcomes.encode_result(result), index)
+            self._outbox.reply(
+                id_, Outcome.RESULT, self._group.outcomes.encode_result(result), index
+            )
         except CodecError as error:
             if is_error_result(result):
                 self._outbox.reply(id_, Outcome.NO_RESULT, NO_ERROR, index)

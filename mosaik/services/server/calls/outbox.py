@@ -111,7 +111,7 @@ class Outbox:
                     health.on_success("query", method)
                 if room <= 0 or clock() > until:
                     break
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             raise  # These are meant for the process.
         except QueryIsLong:  # It is answered later.
             done = len(encoded) + 1

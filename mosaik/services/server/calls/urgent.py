@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 from itertools import count, repeat
-from typing import Any, Final
+from typing import Any
 
 from mosaik.errors import ProtocolViolation
 from mosaik.protocol.clients.outcome_codec import OutcomeCodec
@@ -16,7 +16,6 @@ from mosaik.services.server.calls.outbox import MAX_BACKLOG, Outbox, reason_of
 from mosaik.services.server.calls.served import ServedGroup
 from mosaik.state_machine.values.result_codec import NO_ERROR, NO_RESULT
 from mosaik.transport.contract import Link
-
 
 
 class UrgentCommands:

@@ -127,7 +127,7 @@ class Bucket:
         await put_marker(self.watch)
 
     async def put_base(
-        self, header: LogHeader, end_ms: int, frames: AsyncGenerator[bytes, None]
+        self, header: LogHeader, end_ms: int, frames: AsyncGenerator[bytes]
     ) -> BackupObject:
         """Store a full backup of one log as a base, and return the new object.
 
@@ -144,14 +144,14 @@ class Bucket:
         last = entries[-1]
         run = _describe_run(chain, entries[0], last.index, last.checksum, last.time_ms)
 
-        async def encode() -> AsyncGenerator[bytes, None]:
+        async def encode() -> AsyncGenerator[bytes]:
             encoder = RunEncoder()
             yield await run_in_thread(lambda: encoder.start(header) + encoder.entries(entries))
 
         await self._put(run, encode())
         return run
 
-    async def _put(self, target: BackupObject, plain: AsyncGenerator[bytes, None]) -> None:
+    async def _put(self, target: BackupObject, plain: AsyncGenerator[bytes]) -> None:
         async with aclosing(encrypt_backup(self.keys_of(target.chain), plain)) as blocks:
             await self.watch.put(target.name, blocks)
 
@@ -163,7 +163,7 @@ class Bucket:
             async for _ in contents:
                 pass
 
-    async def read(self, stored: BackupObject) -> AsyncGenerator[Content, None]:
+    async def read(self, stored: BackupObject) -> AsyncGenerator[Content]:
         """Yield the decoded and verified parts of an object, such as its header and batches of entries.
 
         The object is known to be complete only after its last part.
@@ -189,7 +189,7 @@ class Bucket:
 
     async def read_path(
         self, path: Sequence[BackupObject]
-    ) -> AsyncGenerator[tuple[BackupObject, Content], None]:
+    ) -> AsyncGenerator[tuple[BackupObject, Content]]:
         """Yield the parts of several objects that continue each other, each part together with its object.
 
         ``path`` is a result of `path_from`. Where objects overlap, each entry is yielded only once.
@@ -239,7 +239,7 @@ class Bucket:
             batches = _only_entries(contents)
             first = await anext(batches)
 
-            async def encode() -> AsyncGenerator[bytes, None]:
+            async def encode() -> AsyncGenerator[bytes]:
                 yield encoder.start(header)
                 yield await run_in_thread(encoder.entries, first)
                 async for entries in batches:
@@ -328,7 +328,7 @@ def _after(entries: list[Entry[Any]] | Entries[Any], index: int) -> list[Entry[A
 
 async def _only_entries(
     contents: AsyncIterable[tuple[BackupObject, Content]],
-) -> AsyncGenerator[Entries[Any], None]:
+) -> AsyncGenerator[Entries[Any]]:
     async for _, content in contents:
         if isinstance(content, Entries):
             yield content

@@ -70,7 +70,7 @@ async def list_to_end(
 async def put_marker(watch: StallWatch) -> None:
     """Store the end marker in the store of ``watch``."""
 
-    async def empty() -> AsyncGenerator[bytes, None]:
+    async def empty() -> AsyncGenerator[bytes]:
         yield b""
 
     await watch.put(END_MARKER, empty())

@@ -41,12 +41,12 @@ class Chain(NamedTuple):
     key: str
 
     @classmethod
-    def of(cls, group: bytes, cluster_id: bytes, keys: Keys) -> "Chain":
+    def of(cls, group: bytes, cluster_id: bytes, keys: Keys) -> Chain:
         """Return the `Chain` for the objects that a member with these ids and encryption keys writes."""
         key = keys[0].id if keys else ""
         return cls(group[:8].hex(), group[-FAMILY_SIZE:].hex(), cluster_id[:8].hex(), key)
 
-    def is_related(self, other: "Chain") -> bool:
+    def is_related(self, other: Chain) -> bool:
         """Return True if both chains belong to one group, even if the group's id has changed between them.
 
         An operator changes the id by a *rebind*, after changing the group's key or parameters. That keeps the

@@ -177,7 +177,7 @@ def _check_reversible(
             worker.close()
             if "refused" not in reply:
                 return
-    except (WorkerDied, WorkerTimeout):
+    except WorkerDied, WorkerTimeout:
         return  # CORR-01 covers crashes.
     remaining = read_tree(directory)
     content = bytearray(remaining.get(corruption.path) or b"")

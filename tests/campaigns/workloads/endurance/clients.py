@@ -153,7 +153,7 @@ class Clients:
                 self.counts["events"] += 1
 
         async with asyncio.TaskGroup() as group:
-            for each in map(follow, self.sites, self._mirrors):
+            for each in map(follow, self.sites, self._mirrors, strict=False):
                 group.create_task(each)
 
     @asynccontextmanager

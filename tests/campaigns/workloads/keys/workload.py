@@ -105,7 +105,7 @@ class Keys(Workload):
         while True:
             try:
                 outcome = await self.client.execute(Meter.record(key), idempotency_key=key)
-            except (Offline, OutcomeUnknown):
+            except Offline, OutcomeUnknown:
                 self.counts["retries"] += 1
                 await asyncio.sleep(0.1)
             else:

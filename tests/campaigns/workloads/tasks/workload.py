@@ -163,7 +163,7 @@ class Tasks(Workload):
             outcome = "rejected"
         except CommandFailed:
             outcome = "failed"
-        except (RequestFailed, ProcessEnded):
+        except RequestFailed, ProcessEnded:
             outcome = "unanswered"
         else:
             outcome = "acknowledged"

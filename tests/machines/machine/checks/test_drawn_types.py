@@ -107,7 +107,7 @@ def fits(value, of):
         return True
     if origin is tuple and ... not in arguments:
         is_as_long = isinstance(value, SEQUENCES) and len(value) == len(arguments)
-        return is_as_long and all(map(fits, value, arguments))
+        return is_as_long and all(map(fits, value, arguments, strict=False))
     if origin in (*SEQUENCES, Sequence, frozenset):
         family = (set, frozenset) if origin is frozenset else SEQUENCES
         return isinstance(value, family) and all(fits(each, arguments[0]) for each in value)

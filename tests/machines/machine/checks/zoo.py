@@ -26,6 +26,7 @@ from typing import (
     NewType,
     NotRequired,
     Self,
+    TypeAliasType,
     TypeVar,
 )
 from uuid import UUID
@@ -34,7 +35,7 @@ from zoneinfo import ZoneInfo
 import attrs
 import msgspec
 import pydantic
-from typing_extensions import TypeAliasType, TypedDict
+from typing_extensions import TypedDict
 
 from mosaik import (
     Cursor,

@@ -58,7 +58,7 @@ class Link(MemorySnapshotStore):
                 await self.may_put.wait()
         await super().put(name, blocks)
 
-    def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         self._require_up()
         return super().get(name, offset)
 

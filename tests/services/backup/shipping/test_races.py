@@ -52,7 +52,7 @@ class Store(Racing):
     def coverage(self) -> Coverage:
         return Coverage(filter(None, map(parse_name, self._objects)))
 
-    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         await pause(self.random.random() * name.endswith(".base"))
         async for block in super().get(name, offset):
             yield block

@@ -59,7 +59,7 @@ async def test_archived_base_is_replaced_by_one_with_the_later_entries(
     link, (archived,) = link_of(group), remote.stored()
     get = link.get
 
-    def refuse(name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    def refuse(name: str, offset: int = 0) -> AsyncGenerator[bytes]:
         if name == archived.name:
             raise SnapshotUnavailable("403 InvalidObjectState")
         return get(name, offset)

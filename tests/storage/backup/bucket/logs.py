@@ -58,7 +58,7 @@ class Log:
             snapshot=snapshot,
         )
 
-        async def frames() -> AsyncGenerator[bytes, None]:
+        async def frames() -> AsyncGenerator[bytes]:
             encoder = BackupEncoder()
             yield encoder.start(BackupHeader(0, "", "", PEER, hot=True))
             yield encoder._log_frame(header)
@@ -76,7 +76,7 @@ async def put_backup(bucket: Bucket, path: Path) -> BackupObject:
     contents = check_backup(path)
     (header,), (end,) = contents.logs, contents.ends.values()
 
-    async def frames() -> AsyncGenerator[bytes, None]:
+    async def frames() -> AsyncGenerator[bytes]:
         yield await asyncio.to_thread(path.read_bytes)
 
     return await bucket.put_base(header, end.time_ms, frames())
@@ -96,7 +96,7 @@ async def stored_bytes(bucket: Bucket, stored: BackupObject) -> bytes:
 
 
 async def overwrite(bucket: Bucket, name: str, data: bytes) -> None:
-    async def blocks() -> AsyncGenerator[bytes, None]:
+    async def blocks() -> AsyncGenerator[bytes]:
         yield data
 
     await bucket.store.put(name, blocks())

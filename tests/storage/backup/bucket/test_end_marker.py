@@ -19,7 +19,7 @@ def test_marker_is_a_valid_name_that_sorts_after_every_object() -> None:
 
 async def test_marker_that_is_stored_during_a_listing_is_no_early_end() -> None:
     class MarkedMeanwhile(MemorySnapshotStore):
-        def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes]:
             self._objects[END_MARKER] = []
             return super().get(name, offset)
 
