@@ -108,6 +108,8 @@ class Dispatcher:
                 )  # The page is on its way. A new request would wait behind it.
             else:
                 reason = f"timed out after {batch.timeout:g} s ({batch.deferral or delay})"
+                if batch.kind in (STRONG_QUERY, WEAK_QUERY) and batch.id in table.sent.batches:
+                    reason += ". If the query is long, pass a larger timeout"
                 table.give_up(batch, reason, member.dial_error)
         self.queues.prune(table.unfinished)
         self.cancels.cancel_abandoned()

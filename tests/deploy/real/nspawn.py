@@ -25,7 +25,7 @@ VARIABLE: Final = "MOSAIK_TEST_SYSTEMD_ROOT"
 _HOW_TO_MAKE_A_ROOT: Final = (
     "apt-get install debootstrap systemd-container && "
     "debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,sudo,curl,python3-venv "
-    f"trixie /var/tmp/trixie && export {VARIABLE}=/var/tmp/trixie"
+    f"forky /var/tmp/forky && export {VARIABLE}=/var/tmp/forky"
 )
 #: The exit status with which nspawn asks to be started again.
 _REBOOT: Final = 133

@@ -3,6 +3,7 @@
 import types
 from collections.abc import Callable
 from typing import Any, ClassVar, Final
+from unittest.mock import patch
 
 from mosaik import Local, Machine, command, query
 from mosaik.machines import ApplyContext
@@ -78,8 +79,8 @@ class Replicas:
         return self.machine.query(Scripted.read())
 
     def prepare(self, body: Body) -> list[bytes]:
-        Scripted.bodies["migrate"] = body
-        return self.runner.prepare(self.runner.fork(), CONTEXT, MachineSpec(2), self.budget)
+        with patch.dict(Scripted.bodies, migrate=body):
+            return self.runner.prepare(self.runner.fork(), CONTEXT, MachineSpec(2), self.budget)
 
     def restore(self, source: "Replicas") -> None:
         self.machine.restore([*source.machine.snapshot()])
