@@ -34,8 +34,9 @@ _TIMEOUT: Final = 60.0
 
 
 def _connect(target: Target, workload: Workload, done: Done) -> AbstractAsyncContextManager[Send]:
-    connection: AbstractAsyncContextManager[Send]
-    connection = import_module(target.module).connect(target, workload, done)
+    connection: AbstractAsyncContextManager[Send] = import_module(target.module).connect(
+        target, workload, done
+    )
     return connection
 
 

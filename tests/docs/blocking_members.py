@@ -36,7 +36,7 @@ def _document(package: griffe.Module, cls: type) -> None:
             member.value = None
             member.labels = {"property"}
             member.docstring = member.docstring or _describe(_find(package, _wrapped_by(cls)), name)
-        elif hasattr(value, "__wrapped__"):
+        elif hasattr(value, "__wrapped__") and value.__module__ != "typing":  # `Protocol` adds one.
             source = _find(package, inspect.unwrap(value))
             if source is not shown[name]:  # not just a decorated method
                 shown.set_member(name, _blocking_form(shown[name], source))

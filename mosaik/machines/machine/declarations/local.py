@@ -4,7 +4,7 @@ import re
 import threading
 from collections.abc import Callable
 from inspect import getattr_static
-from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar, get_args, get_origin
+from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar, cast, get_args, get_origin
 
 from mosaik.encoding.annotations import union_members
 from mosaik.errors import ConfigError
@@ -68,10 +68,9 @@ class _LocalDescriptor:
         if name in (entries := _entries_of(machine)):
             return entries[name]
         if shared is _MISSING:
-            shared = getattr(
-                super(self._owner, cls if machine is None else machine), name, _MISSING
-            )
-        elif (bind := getattr(type(shared), "__get__", None)) is not None:
+            bases = cast("object", super(self._owner, cls if machine is None else machine))
+            shared = getattr(bases, name, _MISSING)
+        elif (bind := getattr(type(cast("object", shared)), "__get__", None)) is not None:
             return bind(shared, machine, cls)
         if shared is _MISSING:
             raise AttributeError(f"{cls.__name__}.{name} is Local, and has not been assigned")
@@ -82,10 +81,10 @@ class _LocalDescriptor:
 
     def __delete__(self, machine: Any) -> None:
         if _entries_of(machine).pop(self._name, _MISSING) is _MISSING:
-            raise AttributeError(self._name)
+            raise AttributeError(f"{type(machine).__name__}.{self._name} has not been assigned")
 
 
-def _entries_of(machine: Any) -> dict[str, Any]:
+def _entries_of(machine: object) -> dict[str, Any]:
     """Report the use of a `Local` attribute, and return the ``__dict__`` of `machine`, which may be None."""
     if (before := local_use.before) is not None:
         before()

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
 from mosaik.machines.machine.declarations.definition import Definition
@@ -74,12 +74,11 @@ class ProcessPool:
                     failure = await self._start(child)
                     if isinstance(failure, Raised | OtherRelease):
                         return failure
-                reply: Returned | Raised | OtherRelease | GroupCall | PurgeRequest
                 reply = await child.exchange(await make_call())
                 while isinstance(reply, GroupCall | PurgeRequest):
                     reply = await child.exchange(await answer(reply))
                 is_reusable = self._users > 0 and not isinstance(reply, OtherRelease)
-                return reply
+                return cast("Returned | Raised | OtherRelease", reply)
             finally:
                 if is_reusable:
                     loop = asyncio.get_running_loop()

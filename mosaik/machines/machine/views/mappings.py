@@ -10,7 +10,7 @@ import operator
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from itertools import islice
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, cast
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.cells import is_own_cell
@@ -42,10 +42,10 @@ class _Column:
     _what: ClassVar[int]
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._mapping._iterate(self._what, False))
+        return cast("Iterator[Any]", self._mapping._iterate(self._what, False))
 
     def __reversed__(self) -> Iterator[Any]:
-        return iter(self._mapping._iterate(self._what, True))
+        return cast("Iterator[Any]", self._mapping._iterate(self._what, True))
 
     def __repr__(self) -> str:
         copy = self._mapping.copy()
