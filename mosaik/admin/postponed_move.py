@@ -7,7 +7,8 @@ a group needs the new store, and is refused if a join overrides it.
 """
 
 import asyncio
-from typing import Final
+from collections.abc import Coroutine
+from typing import Any, Final
 
 from mosaik._util.loops import run_in_thread
 from mosaik.admin.move import StoreMove
@@ -27,15 +28,17 @@ class PostponedMove:
         #: The log and the override of each group's latest join.
         self._joins: Final[dict[bytes, tuple[LogIdentity, str | None]]] = {}
 
-    async def __call__(self, identity: LogIdentity, override: str | None) -> None:
+    def __call__(self, identity: LogIdentity, override: str | None) -> Coroutine[Any, Any, None]:
         """Move the logs now if this group will use the new store. See `StoreMove.needs_target`.
 
         ``override`` is the URL that the group passed to ``with_log_storage``, or None.
         """
-        if self._is_done:
-            return
+        # At once, because the coroutine of a group that was joined just before may never yield.
         self._joins[identity.group] = identity, override
-        if not await run_in_thread(self._move.needs_target, identity, override):
+        return self._move_if_needed(identity, override)
+
+    async def _move_if_needed(self, identity: LogIdentity, override: str | None) -> None:
+        if self._is_done or not await run_in_thread(self._move.needs_target, identity, override):
             return
         async with self._lock:
             if self._is_done:

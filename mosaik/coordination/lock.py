@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik._util.loops import shielded
 from mosaik.coordination.lease import Lease, clean_up, deliver
 from mosaik.coordination.target import RETRY_DELAY, Target, check_target, execute, query
 from mosaik.errors import (
@@ -121,7 +122,7 @@ class Lock:
         request = replace(self._request, nonce=int.from_bytes(os.urandom(8)) >> 1)
         reply = asyncio.ensure_future(execute(self._target, request))
         try:
-            claim = await asyncio.shield(reply)
+            claim = await shielded(reply)
         except asyncio.CancelledError, MosaikError:
             await clean_up(self._withdraw(request, reply))
             raise

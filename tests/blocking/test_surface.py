@@ -79,6 +79,7 @@ def shape(function: Any) -> list[tuple[object, ...]]:
         # An annotation is text in a module that postpones its evaluation, and an object elsewhere.
         text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
         text = re.sub(r"\b[a-z_]+\.|~|Async", "", text)
+        text = text.replace("<class 'Union'>", "UnionType")  # They are one class.
         text = re.sub(r"^(?:Pending|Awaitable)\[(.*)\]$", r"\1", text)
         text = text.replace("Iterable[C] | Iterable[C]", "Iterable[C]")
         return text.replace("Generator[bytes, None]", "Generator[bytes]")

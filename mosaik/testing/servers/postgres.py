@@ -2,13 +2,13 @@
 
 import os
 import secrets
-import select
 import shutil
 import signal
 import socket
 import struct
 import subprocess
 import tempfile
+import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -195,10 +195,10 @@ class _Process(DatabaseServer):
 
 
 def _wait_for_exit(pid: int) -> None:
-    descriptor = os.pidfd_open(pid)
-    try:
-        poller = select.poll()
-        poller.register(descriptor, select.POLLIN)
-        poller.poll(1000 * START_TIMEOUT)
-    finally:
-        os.close(descriptor)
+    """Wait until a killed process is gone, or is a zombie. Not every build of Python has `os.pidfd_open`."""
+    deadline, stat = time.monotonic() + START_TIMEOUT, Path(f"/proc/{pid}/stat")
+    with suppress(FileNotFoundError, ProcessLookupError):
+        while (
+            stat.read_bytes().rpartition(b")")[2].split()[0] != b"Z" and time.monotonic() < deadline
+        ):
+            time.sleep(0.005)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
+from unittest import mock
 from unittest.mock import Mock
 
 import httpx
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 
 from examples.journal import Journal
 from mosaik import EncryptionKey, GroupKey, GroupTerminated, Network
+from mosaik.admin import postponed_move
 from mosaik.admin.copy import copy_logs, copy_store, require_equal
 from mosaik.admin.move import StoreMove, _is_synced
 from mosaik.admin.postponed_move import PostponedMove
@@ -40,7 +42,7 @@ from mosaik.storage.lasting import doubt_about_place, ephemeral_place
 from mosaik.storage.registry import load_plugin
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.admin.move.nodes import JOURNAL, interrupt, network_of, printed_source, start
-from tests.planting import Change, edits, returns, skips
+from tests.planting import Change, edits, replaces, returns, skips
 from tests.platforms import needs_posix
 from tests.storage.durability.restarts import KEY, OTHER_KEY, quick, refusal
 from tests.storage.stores import require, url_of
@@ -400,6 +402,10 @@ def move_that_the_program_overrides_is_refused(node: Path) -> None:
 
 
 def override_of_one_group_refuses_the_move_for_all(node: Path) -> None:
+    async def at_once(function, *arguments):
+        return function(*arguments)  # A quick thread ends before its caller waits for it.
+
+    @mock.patch.object(postponed_move, "run_in_thread", at_once)
     async def run() -> None:
         async with network_of(node, "sqlite", "lmdb") as network:
             member = await Members(node).add(host=network, consensus=quick())
@@ -471,8 +477,8 @@ RULES: dict[Callable[[Path], None], Change] = {
     ),
     source_stays_if_target_is_on_tmpfs: returns(ephemeral_place, ""),
     move_that_the_program_overrides_is_refused: returns(Manifest.is_configured, True),
-    override_of_one_group_refuses_the_move_for_all: edits(
-        PostponedMove.__call__, "its_override is not None", "False"
+    override_of_one_group_refuses_the_move_for_all: replaces(
+        PostponedMove.__call__, PostponedMove._move_if_needed
     ),
     target_is_not_overwritten_from_restored_directory: skips(StoreMove._require_not_ahead),
     snapshots_in_directory_of_source_stay: returns(StoreMove._is_needed, False),

@@ -206,7 +206,10 @@ class _ObservedClient:
     async def _observe(self, command: Any, pending: asyncio.Future[Applied[Any]]) -> Applied[Any]:
         pending.add_done_callback(partial(self._on_reply, command, self._world.now))
         # A confirmation binds the group even if the holder has stopped waiting for it.
-        return await asyncio.shield(pending)
+        done = asyncio.Event()
+        pending.add_done_callback(lambda _: done.set())
+        await done.wait()
+        return pending.result()
 
     def _on_reply(self, command: object, sent: float, reply: asyncio.Future[Applied[Any]]) -> None:
         if reply.exception() is not None:
