@@ -95,6 +95,8 @@ class OfficeWorkload:
 
     def __init__(self, world: World) -> None:
         self.active = False
+        #: A command that blocks its leader causes an election, so it ends with the other faults.
+        self.may_block = True
         self._world: Final = world
         self._rng: Final = world.rng
         self._serial: Final = count(1)
@@ -180,7 +182,10 @@ class OfficeWorkload:
 
     def _draw_call(self, handle: _Handle) -> Call:
         rng, additions = self._rng, self._code(handle).release.additions
-        action, later = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()), k=2)
+        drawn = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()), k=2)
+        action, later = (
+            it if self.may_block or it is not Action.SLEEP else Action.SELL for it in drawn
+        )
         timer = later if rng.random() < _TIMER_RATE else None
         call = Call(next(self._serial), rng.randrange(_SEATS), action, timer)
         if Addition.COMMAND in additions and rng.random() < _ADDITION_RATE:
@@ -412,8 +417,11 @@ class OfficeWorkload:
         """Require that the final log has each request at most once, in order, and where it was promised."""
         ledger, model = self._world.ledger, self._model
         for request, promised in self._promised.items():
+            indices = model.outcomes[request].keys()
+            # After a purge, a retried `feed` can learn only the index of its retry.
+            is_retry = model.sessions.purges and promised and [*indices] < [promised]
             ledger.require(
-                model.outcomes[request].keys() <= {promised},
+                indices <= {promised} or (bool(is_retry) and len(indices) == 1),
                 Property.ACKNOWLEDGED,
                 f"request {request} was promised index {promised}: {model.outcomes[request]}",
             )
