@@ -11,9 +11,10 @@ from typing import Any, Final, cast
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.admin.state.attributes import Attributes, unknown_attribute
-from mosaik.admin.state.changes import RowChange, apply_and_compare
+from mosaik.admin.state.changes import RowChange, Wanted, apply_and_compare
 from mosaik.admin.state.replay import Replay, effects_of, no_rows_error
 from mosaik.admin.state.state import State
+from mosaik.admin.state.text import key_matcher
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.rows.store import Rows
@@ -119,9 +120,10 @@ class StateReader:
         known = self._names_from(replay)
         if attribute not in (*known, *known.values()):
             raise unknown_attribute(attribute, known) if known else no_rows_error()
+        wanted = Wanted(known.get(attribute, attribute), None if key is ... else key_matcher(key))
         with closing(self._entries(replay)) as entries:
             for entry in entries:
-                yield from apply_and_compare(replay, entry, known.get(attribute, attribute), key)
+                yield from apply_and_compare(replay, entry, wanted)
 
     def _names_from(self, replay: Replay) -> dict[str, str]:
         """Return a mapping from each name that an attribute has had in the backup to its stored name.

@@ -162,7 +162,14 @@ def check(directory: Path, seen: Seen) -> None:
         for index in indices:
             state = reader.state(index)
             assert {it.name: [*state.rows(it.name)] for it in state.attributes()} == seen[index]
-        for name in seen[reader.last_index].keys() - {"queue"}:  # Its keys are not lasting.
+        for name in seen[reader.last_index]:
+            changes = [*reader.history(name)]
+            if keys := [it.key for it in changes if it.key is not None]:
+                key = keys[len(keys) // 2]
+                of_key = [it for it in changes if it.key in (key, None)]
+                assert [*reader.history(name, key)] == of_key
+            if name == "queue":  # Its keys are not lasting.
+                continue
             expected: dict[Any, Any] = {}
             for index in indices[1:]:
                 old, new = (dict(seen[at].get(name, ())) for at in (index - 1, index))
@@ -170,8 +177,7 @@ def check(directory: Path, seen: Seen) -> None:
                     before, after = old.get(key, NoValue.ABSENT), new.get(key, NoValue.ABSENT)
                     if before != after:
                         expected[index, key] = before, after
-            shown = {(it.index, it.key): (it.before, it.after) for it in reader.history(name)}
-            assert shown == expected
+            assert {(it.index, it.key): (it.before, it.after) for it in changes} == expected
 
 
 @pytest.mark.slow_variants
