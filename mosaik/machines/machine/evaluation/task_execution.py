@@ -1,17 +1,16 @@
 """`Execution`: one call of a task's function, and the command that reports its outcome."""
 
 import asyncio
-import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import copy_context
 from functools import cached_property, partial
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final
 
+from mosaik._util.reused_threads import ReusedThreads
 from mosaik._util.spans import active_context
-from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
+from mosaik._util.threads import TASK_EXIT_WAIT
 from mosaik.errors import ConfigError, MosaikError, PurgeIncomplete, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.processes.group_calls import GroupCalls
@@ -36,7 +35,7 @@ from mosaik.state_machine.protocol.calls import describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The pool has no limit of its own, because each task's `concurrency` limits its threads.
-_threads: Final = LastingExecutor(sys.maxsize, "mosaik-task", TASK_EXIT_WAIT)
+_threads: Final = ReusedThreads("mosaik-task", TASK_EXIT_WAIT)
 #: A result or an error. The error is returned, because a coroutine cannot raise a thread's `StopIteration`.
 _Ending = tuple[object, BaseException | None]
 
@@ -239,7 +238,7 @@ class Execution:
             with suppress(RuntimeError):  # The event loop may be closed.
                 self._loop.call_soon_threadsafe(endings.put_nowait, ending)
 
-        _threads.submit(copy_context().run, work)
+        _threads.start(work)
         self.is_on_thread = True
         try:
             return await endings.get()

@@ -1,6 +1,7 @@
 """Tasks share a process with their node, and must leave it its event loop and its threads."""
 
 import asyncio
+import decimal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -89,3 +90,18 @@ async def test_status_names_a_delaying_task_after_its_end(
     assert problems["task_delays_node"].message.endswith(": chore.")
     codes = {each.code for each in (await follower.group.inspect()).problems}
     assert codes & {"member_task_slow", "member_unhealthy"} == {"member_task_slow"}
+
+
+async def test_run_on_a_thread_does_not_get_the_decimal_settings_of_an_earlier_one(members):
+    precisions = []
+
+    def change_precision(_):
+        precisions.append(decimal.getcontext().prec)
+        decimal.getcontext().prec = 3
+
+    member = await members.start(machine=Office)
+    SCRIPT.bodies["chore"] = change_precision
+    for count in 1, 2:
+        await member.group.execute(Office.add("chore"))
+        await until(lambda count=count: len(precisions) == count)
+    assert precisions == [28, 28]
