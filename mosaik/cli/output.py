@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 import time
 from collections.abc import Generator, Iterable, Mapping, Sequence
@@ -314,6 +315,9 @@ def progress_bar(label: str, total: int | None, unit: str = "entries") -> Genera
 
 def _rich_progress(unit: str) -> Progress | None:
     """Return an animated display if rich is installed and standard error is a terminal."""
+    # Importing rich is slow. It takes a pipe for a terminal only if one of these variables says so.
+    if not (sys.stderr.isatty() or "FORCE_COLOR" in os.environ or "TTY_COMPATIBLE" in os.environ):
+        return None
     try:
         from rich import progress
         from rich.console import Console
