@@ -6,20 +6,20 @@ when the thread ends. So the number of those references is the number of locals 
 """
 
 import gc
+import threading
 import weakref
-from _thread import _local
-from typing import Any, Final
+from typing import Any
+
+from mosaik._system.gevent import has_gevent
 
 
-class LocalsProbe:
-    """Tells whether the thread that has created it uses any `threading.local`."""
-
-    def __init__(self) -> None:
-        self._own: Final = _local()
-        parts: list[Any] = gc.get_referents(self._own)
-        references = [each for part in parts if part.__class__ is set for each in part]
-        self._reference: Final = next((it for it in references if type(it) is weakref.ref), None)
-
-    def is_unused(self) -> bool:
-        """Return True if the thread surely has no values. On an unknown interpreter, return False."""
-        return self._reference is not None and weakref.getweakrefcount(self._reference()) == 1
+def may_have_local_values() -> bool:
+    """Return False if the calling thread surely has no value in any `threading.local`."""
+    if has_gevent():  # Its locals are of another kind.
+        return True
+    probe = threading.local()
+    parts: list[Any] = gc.get_referents(probe)
+    references = [each for part in parts if part.__class__ is set for each in part]
+    if [*map(type, references)] != [weakref.ref]:  # This interpreter works in another way.
+        return True
+    return weakref.getweakrefcount(references[0]()) != 1

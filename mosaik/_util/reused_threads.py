@@ -13,8 +13,8 @@ from functools import partial
 from typing import Final
 
 from mosaik._system.forks import in_forked_child, notice_fork
-from mosaik._system.gevent import Latch, has_gevent
-from mosaik._system.thread_locals import LocalsProbe
+from mosaik._system.gevent import Latch
+from mosaik._system.thread_locals import may_have_local_values
 from mosaik._util.threads import LastingExecutor, has_main_thread_ended
 
 #: Seconds after which an idle thread ends. For rarer functions, the cost of a new thread does not matter.
@@ -68,9 +68,7 @@ class ReusedThreads:
             inbox.deliver(bound)
 
     def _work(self, inbox: _Inbox) -> None:
-        probe = LocalsProbe()
-        # The probe does not see the locals of gevent.
-        while inbox.run() and not has_gevent() and probe.is_unused():
+        while inbox.run() and not may_have_local_values():
             inbox = self._wait_for_function()
 
     def _wait_for_function(self) -> _Inbox:

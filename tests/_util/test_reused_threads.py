@@ -46,7 +46,8 @@ def threads(monkeypatch):
 def test_next_function_gets_the_thread_but_not_its_context(threads):
     variable = ContextVar("variable", default="unset")
     first, _ = threads.call(lambda: variable.set("set"))
-    assert threads.call(variable.get) == (first, "unset")
+    for _ in range(3):
+        assert threads.call(variable.get) == (first, "unset")
 
 
 def test_thread_ends_and_frees_its_values_once_a_function_uses_a_local(threads):
