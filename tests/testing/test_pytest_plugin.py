@@ -407,3 +407,45 @@ async def test_fixture_is_available_in_this_project(cluster: Cluster) -> None:
     async with cluster:
         leader = await cluster.leader()
         assert leader is cluster.nodes[0]
+
+
+REWRITING = """
+import sys
+
+def test_it():
+    from mosaik.testing import MachineHarness
+
+    def is_rewritten(name):
+        return "@pytest_ar" in vars(sys.modules[name])
+
+    assert is_rewritten(__name__)
+    assert not is_rewritten("mosaik.machines.map") and not is_rewritten(MachineHarness.__module__)
+    assert "mosaik.testing.harness" in sys.modules["conftest"].Hook.asked
+    assert "mosaik.replica.driver" not in sys.modules
+"""
+CONFTEST = """
+import sys
+from importlib.machinery import PathFinder
+
+import pytest
+
+pytest.register_assert_rewrite("mosaik.machines", "mosaik.testing")  # as pytest does for a wheel
+
+import mosaik.machines.map
+
+class Hook:
+    asked = []
+
+    @classmethod
+    def find_spec(cls, name, path, target=None):
+        cls.asked.append(name)
+
+sys.meta_path.insert(sys.meta_path.index(PathFinder), Hook)
+"""
+
+
+@pytest.mark.slow
+def test_unit_test_loads_only_the_harness_without_rewriting_and_through_other_hooks(tmp_path):
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    result = run(tmp_path, REWRITING)
+    assert result.returncode == 0, result.stdout

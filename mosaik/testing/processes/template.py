@@ -23,12 +23,17 @@ from mosaik.storage import location
 
 assert sys.platform == "linux"
 
-#: What nearly every node imports, besides the modules that `mosaik.testing` has brought.
+#: What nearly every node imports.
 _MODULES: Final = (
+    "mosaik.client.client",
     "mosaik.cli.app",
     "mosaik.cli.node.run",
     "mosaik.groups.manager",
+    "mosaik.machines.machine.base",
+    "mosaik.machines.machine.evaluation.queries",
     "mosaik.storage.backends.sqlite.store",
+    "mosaik.testing.checks.agreement",
+    "mosaik.testing.faults",
     "email.parser",
     "encodings.idna",
     "uvloop",
