@@ -418,10 +418,12 @@ class OfficeWorkload:
         ledger, model = self._world.ledger, self._model
         for request, promised in self._promised.items():
             indices = model.outcomes[request].keys()
-            # After a purge, a retried `feed` can learn only the index of its retry.
-            is_retry = model.sessions.purges and promised and [*indices] < [promised]
+            # A `feed` that is retried after a purge can learn only the index of its retry.
+            is_retry = len(indices) == 1 and any(
+                min(indices) < purge < (promised or 0) for purge in model.sessions.purges
+            )
             ledger.require(
-                indices <= {promised} or (bool(is_retry) and len(indices) == 1),
+                indices <= {promised} or is_retry,
                 Property.ACKNOWLEDGED,
                 f"request {request} was promised index {promised}: {model.outcomes[request]}",
             )
