@@ -51,7 +51,7 @@ from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.protocol.calls.importing import Import
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.groups.upgrades.rollout import NEW, rollout
-from tests.planting import Change, edits
+from tests.planting import Change, edits, returns
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 from tests.support.probes import replica_of
@@ -244,6 +244,7 @@ async def outcome(
             patch.setattr(Import, "_resize", resize)
             if not is_packed:
                 patch.setattr(importing, "_MIN_PACK_ROWS", inf)
+                returns(Transaction.keep, False).plant(patch)
             first = await client.read_events(EventRequest())
             while skip < len(rows):
                 try:
@@ -304,7 +305,7 @@ CASES: dict[str, tuple[list[Any], Change]] = {
     ),
     "equal object": (
         [Depot.put(1, 1), Depot.modify(1, 5)],
-        edits(Elements.keep_writes, "self.rows.put(sort_key, *row)", "pass"),
+        edits(Elements.keep_writes, "self.rows.put_all(self._unwritten)", "pass"),
     ),
     "row that is written back": (
         [Depot.put(2, 2), Depot.put(1, 3), Depot.put(1, 1)],

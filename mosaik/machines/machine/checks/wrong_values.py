@@ -8,6 +8,8 @@ for a `Decimal`, the text of a text enum's member, and a field's own default, su
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import batched, repeat
+from operator import itemgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -38,6 +40,8 @@ from mosaik.state_machine.values.stream import unpack
 _FAMILIES: Final = CONTAINERS["Sequence"], CONTAINERS["Set"], MAPPINGS
 #: The kind of a larger value is not cached, because it may be as large as the value.
 _MAX_CACHED_TOKENS: Final = 1024
+#: The rows whose outlines are compared at once.
+_BLOCK_ROWS: Final = 256
 #: The annotation of a `Counter` names only its keys. It can count in any kind of number.
 _COUNTS: Final = "Decimal", "float", "int"
 
@@ -122,6 +126,22 @@ class WrongValues:
                 remember(fitting, known, None)
             for text in texts:
                 yield row, text
+
+    def find_in_many(
+        self, name: str, head: Head, rows: Iterable[Sequence[Any]], header_of: HeaderOf
+    ) -> Iterator[tuple[Any, str]]:
+        """Yield what `find` does. For many rows it is faster, because it tries one of each outline."""
+        for block in batched(rows, _BLOCK_ROWS, strict=False) if name in self.types else ():
+            keys, values = ([*map(itemgetter(at), block)] for at in (-2, -1))
+            if head[0] == INDEXED and bytes in map(type, keys):
+                keys = [split_key(key)[1] if type(key) is bytes else key for key in keys]
+            of_keys, of_values = map(self._outliner.differences, (keys, values))
+            if of_keys is not None and of_values is not None:
+                outlines = zip(repeat(None), *of_keys, *of_values, strict=False)
+                examples = dict(zip(outlines, block, strict=False)).values()
+                if not any(self.find(name, head, examples, header_of)):
+                    continue
+            yield from self.find(name, head, block, header_of)
 
     def find_in_value(self, name: str, cell: Cell, header_of: HeaderOf) -> list[str]:
         """Return the wrong values in the head of an attribute: its whole value, or its empty container."""

@@ -29,14 +29,22 @@ from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import Attribute
 from mosaik.machines.machine.evaluation.row_names import describe_key
 from mosaik.machines.machine.rows.collection import Cell, Row
-from mosaik.machines.machine.rows.store import DEFINE, DELETE, MOVE, PUT, VALUE, Change
+from mosaik.machines.machine.rows.store import (
+    DEFINE,
+    DELETE,
+    MOVE,
+    PUT,
+    VALUE,
+    Change,
+    operation_and_name,
+)
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.schema.subtyping import uncovered
 
 #: A sort key, a key and a value.
 _Rows = Iterable[tuple[Any, Cell, Cell]]
-_operation_and_name: Final = itemgetter(0, 1)
+_MANY_CHANGES: Final = 32
 
 
 class _Wrong(NamedTuple):
@@ -88,10 +96,11 @@ class DeclaredTypes:
         self, changes: list[Change], access: Access, opened: list[Elements]
     ) -> Iterator[_Wrong]:
         wrong, heads = self._wrong, dict[str, Head]()
-        for (operation, name), run in groupby(changes, _operation_and_name):
+        find = wrong.find if len(changes) < _MANY_CHANGES else wrong.find_in_many
+        for (operation, name), run in groupby(changes, operation_and_name):
             if operation == PUT:
                 head = heads.get(name) or access.rows.heads[name]
-                for change, text in wrong.find(name, head, run, access.header):
+                for change, text in find(name, head, run, access.header):
                     access.check()
                     yield _Wrong(text, name, head[0], change[2], change[3])
             elif operation == DEFINE:
@@ -183,7 +192,7 @@ def _touched(changes: list[Change]) -> tuple[dict[str, dict[Any, None]], set[str
     """Return the sort keys that `changes` write or delete, and the attributes that they replace whole."""
     keys: dict[str, dict[Any, None]] = {}
     replaced: set[str] = set()
-    for (operation, name), run in groupby(changes, _operation_and_name):
+    for (operation, name), run in groupby(changes, operation_and_name):
         if operation in (PUT, DELETE):
             keys.setdefault(name, {}).update(dict.fromkeys(map(itemgetter(2), run)))
         else:

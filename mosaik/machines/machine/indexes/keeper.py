@@ -120,17 +120,15 @@ class IndexKeeper:
             for index in self._scope.indexes.values():
                 self._update_unfinished(index)
 
-    def resume(self) -> bool:
-        """Prepare for the next command of a bulk import, whose commands share one transaction.
+    def is_steady(self) -> bool:
+        """Return False if an index may be under construction."""
+        return not self._flags and SWEEPS not in self._access.rows.heads
 
-        Return True, or False if an index may be under construction and the transaction cannot be shared.
-        """
-        if self._flags or SWEEPS in self._access.rows.heads:
-            return False
+    def resume(self) -> None:
+        """Prepare for the next command of a bulk import, whose commands share one transaction."""
         self._is_final = False
         for tracker in self._trackers.values():
             tracker.forget_records()
-        return True
 
     def _update_unfinished(self, index: DeclaredIndex) -> None:
         name, rows = index.definition.source, self._access.rows

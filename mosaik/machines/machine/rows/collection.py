@@ -21,7 +21,7 @@ from the garbage collector, which would otherwise visit every row in each full c
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import compress
 from operator import length_hint, not_
 from typing import Any, Final, Protocol
@@ -39,6 +39,8 @@ Row = tuple[Cell, Cell]
 Columns = tuple[list[Any], list[Any], list[Any]]
 
 _LEAF_ROWS: Final = 256
+#: So few rows are written faster one by one.
+_FEW_ROWS: Final = 16
 #: A leaf is sparse below this fraction of its capacity.
 SPARSE: Final = 1 / 3
 #: The fraction that two leaves may fill when they are joined. A fuller one would soon be split again.
@@ -294,35 +296,65 @@ class Collection:
             self.has_encoded_keys = True
         if type(value) is bytes:
             self.has_encoded_values = True
-        at = bisect_right(leaf.sort_keys, sort_key) - 1
-        if at < 0 or leaf.sort_keys[at] != sort_key:
-            self._insert(number, at + 1, sort_key, key, value)
-            return None
-        old = leaf.keys[at], leaf.values[at]
-        self.length += length_hint(value) - length_hint(old[1])
-        if old[0] != key:
-            self.length += length_hint(key) - length_hint(old[0])
-        leaf.values[at] = value
-        if not self.is_indexed:
-            leaf.keys[at] = key
-        elif old[0] != key:
-            leaf.keys[at] = key
-            self._unindex(old[0], sort_key)
-            self._index(key, sort_key)
-        return old
-
-    def _insert(self, number: int, at: int, sort_key: Any, key: Cell, value: Cell) -> None:
-        leaf = self._leaves[number]
-        leaf.sort_keys.insert(at, sort_key)
-        leaf.keys.insert(at, key)
-        leaf.values.insert(at, value)
+        sort_keys, keys, values = leaf.sort_keys, leaf.keys, leaf.values
+        at = bisect_right(sort_keys, sort_key)
+        if at and sort_keys[at - 1] == sort_key:
+            at -= 1
+            old_key, old_value = keys[at], values[at]
+            values[at] = value
+            if not self.is_indexed:
+                keys[at] = key
+            self.length += length_hint(value) - length_hint(old_value)
+            if old_key != key:
+                self.length += length_hint(key) - length_hint(old_key)
+                if self.is_indexed:  # Its index shares the key's object, so an equal key is kept.
+                    keys[at] = key
+                    self._unindex(old_key, sort_key)
+                    self._index(key, sort_key)
+            return old_key, old_value
+        sort_keys.insert(at, sort_key)
+        keys.insert(at, key)
+        values.insert(at, value)
         self.count += 1
         self.length += length_hint(key) + length_hint(value)
         if self.is_indexed:
             self._index(key, sort_key)
-        self._counts[number] = rows = len(leaf.sort_keys)
+        self._counts[number] = rows = len(sort_keys)
         if rows > _LEAF_ROWS:
             self._split(number, at)
+        return None
+
+    def put_all(self, rows: Sequence[Sequence[Any]]) -> None:
+        """`put` some rows, whose last items are a sort key, a key and a value.
+
+        This is faster if they replace the values of consecutive rows, as a loop over a container does.
+        """
+        done = self._replace_values(*zip(*rows, strict=True)) if len(rows) > _FEW_ROWS else 0
+        for row in rows[done:]:
+            self.put(row[-3], row[-2], row[-1])
+
+    def _replace_values(self, *columns: Sequence[Any]) -> int:
+        """Write the leading rows of `put_all` leaf by leaf while that is possible. Return their number."""
+        done = 0
+        while done < len(columns[0]):
+            number = bisect_right(self._bounds, columns[-3][done])
+            leaf = self._leaves[number]
+            start = bisect_left(leaf.sort_keys, columns[-3][done])
+            count = min(len(leaf.sort_keys) - start, len(columns[0]) - done)
+            sort_keys, keys, values = ([*it[done : done + count]] for it in columns[-3:])
+            part = slice(start, start + count)
+            if not count or leaf.sort_keys[part] != sort_keys or leaf.keys[part] != keys:
+                break
+            if leaf.owner is not self._owner:
+                leaf = self._copy_leaf(number)
+            self.writes += count
+            self.length += sum(map(length_hint, values)) - sum(map(length_hint, leaf.values[part]))
+            self.has_encoded_values = self.has_encoded_values or bytes in map(type, values)
+            leaf.values[part] = values
+            if not self.is_indexed:
+                leaf.keys[part] = keys
+            done += count
+        return done
 
     def _split(self, number: int, at: int) -> None:
         leaf = self._leaves[number]

@@ -9,7 +9,7 @@ all forks find it. So reading never changes a collection.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import compress, count
 from operator import length_hint, not_
 from typing import Any, Final, cast
@@ -177,6 +177,10 @@ class PagedCollection(Collection):
                     if page.size < SPARSE * _PAGE_BYTES:
                         self._join_small(number)
         return old
+
+    def _replace_values(self, *columns: Sequence[Any]) -> int:
+        """Write nothing, because a new value may split its page."""
+        return 0
 
     def _split(self, number: int, at: int) -> None:
         """Do nothing. `put` splits pages, because it also knows their size in bytes."""

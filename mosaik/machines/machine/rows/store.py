@@ -13,7 +13,8 @@ stay in memory. So timers, tasks and the status neither wait for the disk nor me
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from operator import length_hint
+from itertools import groupby
+from operator import itemgetter, length_hint
 from typing import Any, Final
 
 import msgspec
@@ -40,11 +41,13 @@ MOVE: Final = 4
 COPY_KEYS: Final = 5
 
 Change = Sequence[Any]
+operation_and_name: Final = itemgetter(0, 1)
 
 #: The limit for all timers, and again for all tasks.
 MAX_SCHEDULED_BYTES: Final = 128 << 20
 #: What `Rows.size_of` counts for a number, and for the framing of any other cell.
 _CELL_BYTES: Final = 2
+_MANY_CHANGES: Final = 32
 _CHUNK_ROWS: Final = 1024
 _CHUNK_BYTES: Final = 256 << 10
 
@@ -90,6 +93,9 @@ class Rows:
         return collection.count, collection.length + 2 * _CELL_BYTES * collection.count
 
     def apply(self, changes: Iterable[Change]) -> None:
+        """Make the `changes`, in their order."""
+        if length_hint(changes) >= _MANY_CHANGES:
+            changes = self._apply_long_runs(changes)
         for change in changes:
             operation = change[0]
             if operation == PUT:
@@ -112,6 +118,14 @@ class Rows:
                 self.collections[change[1]] = self.collections[change[2]].fork_keys()
             else:
                 raise CodecError(f"the change of kind {operation!r:.20} needs a newer mosaik")
+
+    def _apply_long_runs(self, changes: Iterable[Change]) -> Iterator[Change]:
+        """Apply each long run of `PUT`s to one collection at once. Yield the others, each at its turn."""
+        for (operation, name), run in groupby(changes, operation_and_name):
+            if len(rows := [*run]) >= _MANY_CHANGES and operation == PUT:
+                self.collections[name].put_all(rows)
+            else:
+                yield from rows
 
     def _define(self, name: str, kind: int, cell: Cell) -> None:
         self.heads[name] = kind, cell
