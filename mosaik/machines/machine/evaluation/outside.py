@@ -9,6 +9,9 @@ thread is refused a write, or takes a copy and modifies it.
 
 A pool's thread cannot be told from an unrelated one, so reading alone never fails a command or hook. The
 event loop's thread is known to be unrelated to a hook, so nothing that it does fails one.
+
+A long query reads a fork, but a pool to which it hands work reads the applied state. So if another thread
+has read a newer state than the fork, the query runs again on the event loop, where the state stands still.
 """
 
 from collections.abc import Callable
@@ -27,14 +30,22 @@ class Outside:
 
     Attributes:
         running: The `Access` object of the command or hook that is running on any thread, or None.
+        applied: The number of commands that have been applied.
+        seen: What `applied` was when a thread other than the event loop's last read the applied state.
     """
 
     def __init__(self) -> None:
         self.running: Access | None = None
+        self.applied = self.seen = 0
         self._loop_thread: Final = get_ident()
 
     def is_on_loop(self) -> bool:
         return get_ident() == self._loop_thread
+
+    def note_read(self) -> None:
+        """Note that the calling thread has just read the applied state."""
+        if not self.is_on_loop():
+            self.seen = max(self.seen, self.applied)
 
     def _run_at_risk(self) -> Access | None:
         return None if self.is_on_loop() else self.running
