@@ -1,4 +1,4 @@
-"""Value types that the higher layers share: ids, log positions, entries, membership and hard state.
+"""What the higher layers share: ids, log positions, entries, membership, hard state and page files.
 
 Import from the individual modules. This package imports nothing, which keeps start-up fast.
 """

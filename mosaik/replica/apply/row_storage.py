@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Literal, NamedTuple, Protocol
 
 from mosaik.config import DEFAULT_ROW_MEMORY
-from mosaik.storage.page_file import PageFile
+from mosaik.primitives.page_file import PageFile
 
 
 class RowStorage(NamedTuple):

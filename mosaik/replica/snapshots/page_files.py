@@ -12,7 +12,7 @@ its checkpoint share a directory with a random name, which the first page create
    log be pruned, and no peer or backup gets one. Whatever is wrong with the directory, it is deleted.
 2. **A checkpoint counts only for its own log.** The store and the cluster must be the same, the log must
    have the chained checksum of its last entry, and the member must not be fenced.
-3. **A page never changes**, and its checksum is kept apart from it; see `mosaik.storage.page_file`.
+3. **A page never changes**, and its checksum is kept apart from it; see `mosaik.primitives.page_file`.
 4. **Pages are synced before their checkpoint is published**, and pinned until the next one is durable.
 5. **An unreadable page is never a result**, and never makes a key new.
 
@@ -44,6 +44,7 @@ from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread, run_io, run_to_completion
 from mosaik.errors import ConfigError, InvalidSnapshot, MosaikError, StorageError
 from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.page_file import PageFile
 from mosaik.replica.apply.host import MachineHost
 from mosaik.replica.apply.row_storage import RowStorage
 from mosaik.replica.log.open import OpenedLog
@@ -55,7 +56,6 @@ from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.resume import ResumePoint, may_be_durable
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.storage.data_dir.pages import delete_pages, pages_directory
-from mosaik.storage.page_file import PageFile
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.file import FileSnapshotStore
 

@@ -32,6 +32,7 @@ from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
+from mosaik.primitives.page_file import UnreadablePage
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.replica.apply.applier import READ_BYTES, AnyMachine
 from mosaik.replica.log.open import OpenedLog, log_id_at
@@ -44,7 +45,6 @@ from mosaik.replica.sessions.session_table import (
 from mosaik.replica.snapshots import contents
 from mosaik.state_machine.values.result_codec import NO_OUTCOME
 from mosaik.storage import GroupLog
-from mosaik.storage.page_file import UnreadablePage
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
 

@@ -45,3 +45,9 @@ async def test_status_of_a_running_group_loads_no_server(members: Members, tmp_p
 def test_other_commands_of_an_operator_load_no_server(tmp_path: Path) -> None:
     names = ("key", "leader", "purge", "reload", "snapshot", "task", "timer", "upgrade")
     assert unused_after(*(f"{name} --help" for name in names), directory=tmp_path) == set()
+
+
+def test_defining_a_machine_loads_no_server() -> None:
+    program = "import sys, mosaik\nclass It(mosaik.Machine, name='it'): ...\nprint(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert {name for name in UNUSED if f"mosaik.{name}" in loaded} == {"machines"}

@@ -19,15 +19,15 @@ from mosaik.config import MIN_ROW_MEMORY
 from mosaik.errors import GroupTerminated, OutcomeUnknown, ResultUnavailable, TooManyKeys
 from mosaik.machines import ApplyContext, Counter, KeyValue, copies_state
 from mosaik.machines.key_value import Put
+from mosaik.primitives import page_file
 from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.hard_state import LogId
+from mosaik.primitives.page_file import PageFile
 from mosaik.replica.sessions.keys import pages, results, table
 from mosaik.replica.sessions.session_table import SessionImage
 from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.page_files import PageFiles
 from mosaik.services.purge.member import Purger
-from mosaik.storage import page_file
-from mosaik.storage.page_file import PageFile
 from tests.planting import Change, edits, returns, skips
 from tests.replica.snapshots.paged_shop import flip_bits
 from tests.services.purge.people import MARK, holders

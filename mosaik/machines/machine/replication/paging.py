@@ -9,7 +9,7 @@ from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC, Runner
 from mosaik.machines.machine.rows.listing import adopt_pages, list_pages, paged_collections
 from mosaik.machines.machine.rows.pool import ROW_OVERHEAD, PagePool
 from mosaik.machines.machine.rows.store import DROP
-from mosaik.storage.page_file import PageFile
+from mosaik.primitives.page_file import PageFile
 
 #: The part of the budget that is for decoded values. The rest is for pages.
 _DECODED_SHARE: Final = 0.25

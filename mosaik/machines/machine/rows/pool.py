@@ -28,7 +28,7 @@ import msgspec
 
 from mosaik._util.untracked import untrack
 from mosaik.machines.machine.rows.collection import Cell, Columns
-from mosaik.storage.page_file import PageFile
+from mosaik.primitives.page_file import PageFile
 
 #: What the objects of a row and of a page take in memory, besides the encoded bytes.
 ROW_OVERHEAD: Final = 140

@@ -25,6 +25,7 @@ from math import inf
 from typing import Final
 
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.primitives.page_file import UnreadablePage
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.lag import ApplyLag
 from mosaik.replica.apply.versions.code import RowSearch
@@ -32,7 +33,6 @@ from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import CodeFit, Fit
 from mosaik.replica.port import CorePort
 from mosaik.state_machine.protocol.schema_change import Verdict
-from mosaik.storage.page_file import UnreadablePage
 
 #: Seconds of one slice of a search, of the pause after it, and between two searches.
 _SLICE: Final = 0.005

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 from mosaik.errors import CodecError
-from mosaik.storage.page_file import PageFile, room_of
+from mosaik.primitives.page_file import PageFile, room_of
 
 #: The most bytes of compressed results that one table keeps in memory.
 MEMORY_BUDGET: Final = 64 << 20

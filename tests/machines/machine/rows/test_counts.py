@@ -13,7 +13,7 @@ from mosaik.machines.machine.rows.listing import adopt_pages, list_pages
 from mosaik.machines.machine.rows.paged import PagedCollection
 from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Rows
-from mosaik.storage.page_file import PageFile
+from mosaik.primitives.page_file import PageFile
 from tests.planting import replaces, returns
 
 KEYS = 600

@@ -14,9 +14,9 @@ from mosaik.machines.machine.rows import paged
 from mosaik.machines.machine.rows.listing import adopt_pages, list_pages
 from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.rows.store import COPY_KEYS, DEFINE, DELETE, INDEXED, PUT, SORTED, Rows
+from mosaik.primitives import page_file
 from mosaik.primitives.encryption import EncryptionKey
-from mosaik.storage import page_file
-from mosaik.storage.page_file import PageFile, UnreadablePage
+from mosaik.primitives.page_file import PageFile, UnreadablePage
 from tests.planting import Change, edits, returns
 
 LIMIT = 20_000

@@ -13,7 +13,7 @@ from mosaik.machines.machine.indexes.view import IndexView
 from mosaik.machines.machine.rows import collection, paged
 from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.views.converted import UnsortedTableView
-from mosaik.storage.page_file import PageFile
+from mosaik.primitives.page_file import PageFile
 from mosaik.testing import MachineHarness
 from tests.machines.machine.evaluation.replicas import Scripted
 

@@ -20,7 +20,7 @@ from mosaik.machines.machine.rows import collection, paged, store
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.views.elements import Elements
-from mosaik.storage.page_file import PageFile
+from mosaik.primitives.page_file import PageFile
 from tests.machines.machine.evaluation.replicas import Replicas
 from tests.planting import Change, edits, skips
 from tests.state_machine.values.everyday import Plan, describe

@@ -19,10 +19,10 @@ from msgspec.msgpack import encode
 
 from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
+from mosaik.primitives.page_file import PageFile
 from mosaik.primitives.session_header import NO_SCOPE
 from mosaik.replica.sessions.keys.pages import PageStore
 from mosaik.replica.sessions.keys.table import KeyTable
-from mosaik.storage.page_file import PageFile
 
 _REPORTS_PER_PERIOD = 8
 #: The file and the index are complete a little after the first period. The allocator adds this noise.

@@ -12,6 +12,7 @@ import pytest
 
 from mosaik.errors import CodecError
 from mosaik.primitives.membership import KeyLimits
+from mosaik.primitives.page_file import PageFile, UnreadablePage
 from mosaik.primitives.session_header import NO_SCOPE
 from mosaik.replica.sessions.keys import index, results, table
 from mosaik.replica.sessions.keys.index import KeyIndex
@@ -20,7 +21,6 @@ from mosaik.replica.sessions.keys.results import Results
 from mosaik.replica.sessions.keys.shares import Limit, Shares
 from mosaik.replica.sessions.keys.table import KeysAhead, KeyTable
 from mosaik.state_machine.values.result_codec import NO_ERROR, NO_RESULT
-from mosaik.storage.page_file import PageFile, UnreadablePage
 from tests.planting import Change, edits, returns, skips
 from tests.replica.sessions.keys.support import chunks_of, replicated, restored
 

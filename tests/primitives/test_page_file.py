@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from mosaik import EncryptionKey
-from mosaik.storage.page_file import PageFile, UnreadablePage
+from mosaik.primitives.page_file import PageFile, UnreadablePage
 from tests.platforms import needs_posix
 
 BLOCK = 4096
