@@ -2,9 +2,9 @@
 
 import gc
 import sys
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager
 from importlib import import_module
-from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 import click
@@ -22,19 +22,21 @@ class LazyCommand(NamedTuple):
     heading: str = "Commands"
 
 
-def _import_frozen(name: str) -> ModuleType:
-    """Import a module with the garbage collector disabled, and then exempt all objects with `gc.freeze`.
+@contextmanager
+def frozen_imports() -> Generator[None]:
+    """Disable the garbage collector while a block imports, and then exempt all objects with `gc.freeze`.
 
     The collector would scan the new classes and functions for nothing, during the import and again at exit.
     """
-    if name in sys.modules or not gc.isenabled():
-        return import_module(name)
+    was_enabled, count = gc.isenabled(), len(sys.modules)
     gc.disable()
     try:
-        return import_module(name)
+        yield
     finally:
-        gc.freeze()
-        gc.enable()
+        if was_enabled:
+            if len(sys.modules) > count:
+                gc.freeze()
+            gc.enable()
 
 
 class LazyGroup(click.Group):
@@ -51,7 +53,8 @@ class LazyGroup(click.Group):
         if cmd_name not in self._lazy:
             return None
         module, _, name = self._lazy[cmd_name].import_path.partition(":")
-        command = getattr(_import_frozen(module), name)
+        with frozen_imports():
+            command = getattr(import_module(module), name)
         assert isinstance(command, click.Command)
         return command
 

@@ -439,19 +439,29 @@ def construct_record(cls: Any, values: dict[str, Any]) -> Any:
 
     The value of a field with `init=False` is left out, because the constructor does not accept it.
     """
-    if is_model(cls):
-        if cls.__pydantic_root_model__:
-            return cls(**values)
-        if _has_aliases(cls):
-            return cls.model_validate(values, by_alias=False, by_name=True)  # needs Pydantic 2.11
-        return cls.model_validate(values)
+    return record_constructor(cls)(values)
+
+
+def record_constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
+    """Return a function that does what `construct_record` does for `cls`, for repeated use."""
+    if is_model(cls) and not cls.__pydantic_root_model__:
+        # These options need Pydantic 2.11.
+        options = {"by_alias": False, "by_name": True} if _has_aliases(cls) else {}
+        return partial(cls.model_validate, **options)
     if is_attrs_class(cls):
         keywords = {each.name: each.alias for each in cls.__attrs_attrs__ if each.init}
     elif hasattr(cls, "__dataclass_fields__"):
         keywords = {each.name: each.name for each in dataclasses.fields(cls) if each.init}
     else:
-        return cls(**values)
-    return cls(**{keywords[name]: value for name, value in values.items() if name in keywords})
+        return lambda values: cls(**values)
+    unchanged = {name for name, keyword in keywords.items() if name == keyword}
+
+    def construct(values: dict[str, Any]) -> Any:
+        if unchanged.issuperset(values):
+            return cls(**values)
+        return cls(**{keywords[name]: value for name, value in values.items() if name in keywords})
+
+    return construct
 
 
 @lru_cache(maxsize=256)
