@@ -7,8 +7,9 @@ from mosaik.errors import ConfigError
 
 
 def load_arrow() -> Any:
-    """Return the module `pyarrow` with its submodule `parquet`, or raise `ConfigError`."""
+    """Return the module `pyarrow` with its submodules `compute` and `parquet`, or raise `ConfigError`."""
     try:
+        import_module("pyarrow.compute")
         import_module("pyarrow.parquet")
     except ImportError as error:
         raise ConfigError(

@@ -99,30 +99,34 @@ class State:
         directory: str | os.PathLike[str],
         *attributes: str,
         format: Literal["parquet", "csv", "jsonl"] = "parquet",
+        raw: bool = False,
         progress: ProgressTracker = no_progress,
     ) -> dict[Path, int]:
         """Write one file for each attribute, with a typed column for each field. It blocks.
 
         The values are masked as in `rows`. Only their owner can read the files, which appear when all are
-        complete. The logger `mosaik.admin` warns of what is left out, and of the cells of a CSV file that a
-        spreadsheet would run as formulas. Those cells are written unchanged.
+        complete. The logger `mosaik.admin` warns of what is left out.
 
         Args:
             directory: A new or empty directory.
             attributes: The names of the attributes, by default all.
             format: The format and the suffix of the files. Parquet needs the extra `arrow`.
+            raw: Write the texts of a CSV file unchanged. By default, a text that a spreadsheet would run
+                as a formula gets a leading apostrophe, which an import removes.
             progress: As for `StateReader`, but it counts rows.
 
         Returns:
             The number of rows in each file, by its path.
 
         Raises:
-            ConfigError: An attribute or the format is unknown, the directory is not empty, or pyarrow
-                is missing.
+            ConfigError: An attribute or the format is unknown, the directory is not empty, pyarrow is
+                missing, or ``raw`` is set for another format than CSV.
             CodecError: A value cannot be written, for example because it contains itself.
             StorageUnavailable: A file cannot be written.
         """
-        return write_directory(self._attributes, Path(directory), attributes, format, progress)
+        return write_directory(
+            self._attributes, Path(directory), attributes, format, progress, raw=raw
+        )
 
     def _stored_name(self, attribute: str) -> str:
         names = self._attributes.names()

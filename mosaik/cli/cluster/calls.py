@@ -11,9 +11,7 @@ from click.core import ParameterSource
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.clients import with_machine
 from mosaik.cli.cluster.connection import Exit
-from mosaik.cli.cluster.importing.commands import CommandBuilder
-from mosaik.cli.cluster.importing.files import format_of
-from mosaik.cli.cluster.importing.run import FileImport
+from mosaik.cli.cluster.importing.options import refuse_row_options, row_options
 from mosaik.cli.cluster.values import format_value
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
@@ -67,16 +65,7 @@ async def query(
 @_json_option
 @click.option("--idempotency-key", metavar="KEY", help="A repeat with KEY gets the first result.")
 @click.option("--idempotency-scope", metavar="SCOPE", help="The key's scope, such as a customer.")
-@click.option(
-    "--rows",
-    metavar="FILE",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Apply the command for each row of a .csv, .jsonl or .parquet file.",
-)
-@click.option(
-    "--skip", metavar="N", type=click.IntRange(0), default=0, help="Leave out the first N rows."
-)
-@click.option("--keep-going", is_flag=True, help="Name each rejected row, and continue.")
+@row_options
 async def execute(
     client: Client[Any, Any, Any],
     machine: StateMachine[Any, Any, Any],
@@ -86,8 +75,7 @@ async def execute(
     idempotency_key: str | None,
     idempotency_scope: str | None,
     rows: Path | None,
-    skip: int,
-    keep_going: bool,
+    **options: Any,
 ) -> int:
     """Apply the command NAME of the configured machine exactly once, and print its result as JSON.
 
@@ -105,13 +93,13 @@ async def execute(
     if rows is not None:
         if arguments != "{}" or idempotency_key is not None:
             raise click.UsageError("with --rows, leave out ARGUMENTS and --idempotency-key")
-        reader = format_of(rows)
-        builder = CommandBuilder(name, _find(machine, "execute", name), is_text=reader.is_text)
-        with rows.open("rb") as file:
-            importing = FileImport(rows, reader(file), builder, skip, as_json=as_json)
-            return await importing.run(client, _row_timeout(), keep_going=keep_going)
-    if skip or keep_going:
-        raise click.UsageError("--skip and --keep-going need --rows")
+        from mosaik.cli.cluster.importing.run import import_file
+
+        call = _find(machine, "execute", name)
+        return await import_file(
+            client, machine, rows, name, call, timeout=_row_timeout(), as_json=as_json, **options
+        )
+    refuse_row_options(options)
     command = _build(machine, "execute", name, arguments)
     try:
         applied = await client.execute(command, idempotency_key=key)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from mosaik.cli.cluster.connection import Body, connected_command
 from mosaik.cli.config import load_machine
+from mosaik.cli.lazy import frozen_imports
 from mosaik.client import Client
 from mosaik.client.settings import Settings
 from mosaik.config import Config
@@ -32,12 +34,17 @@ def with_client(body: Body) -> Callable[..., int]:
 
 
 def with_machine(body: Body) -> Callable[..., int]:
-    """Give a command the connection options, and call it with a client and the configured machine."""
+    """Give a command the connection options, and call it with a client and the configured machine.
+
+    The client is connected, unless the command has got ``--dry-run``.
+    """
 
     async def run(config: Config, settings: Settings, **options: Any) -> int | None:
-        machine = load_machine(config)
+        with frozen_imports():
+            machine = load_machine(config)
         try:
-            async with Client(**settings, machine=machine) as client:
+            client = Client(**settings, machine=machine)
+            async with nullcontext() if options.get("dry_run") else client:
                 return await body(client, machine, **options)
         except GroupMismatch as error:
             raise GroupMismatch(

@@ -5,6 +5,7 @@ from typing import Any, BinaryIO, Final
 
 import click
 
+from mosaik._util.text_files import decode_text
 from mosaik.cli.cluster.clients import with_client
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_count, format_size, print_result, progress_bar
@@ -17,9 +18,11 @@ def _read_pem(_context: click.Context, _option: object, file: BinaryIO | None) -
     if file is None:
         return None
     content = file.read(_MAX_PEM_BYTES + 1)
-    if len(content) > _MAX_PEM_BYTES or b"-----BEGIN " not in content:
+    if len(content) > _MAX_PEM_BYTES or "-----BEGIN " not in (
+        text := decode_text(content, file.name)
+    ):
         raise click.BadParameter("expected a PEM file of at most 1 MiB")
-    return content
+    return text.encode()
 
 
 def _read_user(context: click.Context, _option: object, text: str | None) -> tuple[str, str]:

@@ -12,8 +12,9 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from mosaik.admin.state.export.plain import COLLECTIONS, Plain, json_scalar
+from mosaik.admin.state.export.plain import Plain
 from mosaik.admin.state.values import Record
+from mosaik.encoding.tabular import COLLECTIONS, json_scalar
 from mosaik.machines.schema.model import Alternative, ClassKind, Constant, Container, Type, tag_of
 
 DECIMAL_DIGITS: Final = 38
@@ -67,11 +68,16 @@ _BY_NAME: Final = {
 
 
 class Heading(NamedTuple):
-    """The name and the type of a column. ``scale`` is the number of decimal places in a decimal column."""
+    """The name and the type of a column.
+
+    ``scale`` is the number of decimal places in a decimal column. ``has_decimals`` says that a column of text
+    holds decimals, for which no other type was wide enough.
+    """
 
     name: str
     kind: Kind
     scale: int
+    has_decimals: bool
 
 
 class Column:
@@ -84,6 +90,7 @@ class Column:
         self._declared = {kind for each in of for kind in self._kinds_of(each)}
         self._seen: set[Kind] = set()
         self._fits_float = True
+        self._has_decimals = Kind.DECIMAL in self._declared
         #: The most digits of a decimal before and after its point.
         self._whole_digits = 0
         self._scale = 0
@@ -91,7 +98,8 @@ class Column:
     @property
     def heading(self) -> Heading:
         kind = self._kind()
-        return Heading(self._name, kind, self._scale if kind is Kind.DECIMAL else 0)
+        scale = self._scale if kind is Kind.DECIMAL else 0
+        return Heading(self._name, kind, scale, kind is Kind.TEXT and self._has_decimals)
 
     def take(self, values: list[Any]) -> list[Any]:
         """Return the values converted to the column's type, which is first widened if they do not fit."""
@@ -133,6 +141,7 @@ class Column:
         elif cls is timedelta:
             yield Kind.DURATION if max(abs(each) for each in values) <= _MAX_DURATION else Kind.TEXT
         elif cls is Decimal:
+            self._has_decimals = True
             yield Kind.DECIMAL if all(map(self._fit_decimal, values)) else Kind.TEXT
         elif issubclass(cls, (Record, dict, *COLLECTIONS)):
             yield Kind.JSON

@@ -3,8 +3,7 @@
 The files are written under temporary names, and get their final names when all are complete.
 """
 
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain, takewhile
@@ -19,7 +18,7 @@ from mosaik._util.arrow import load_arrow
 from mosaik._util.given_paths import check_path
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.admin.state.attributes import Attributes, unknown_attribute
-from mosaik.admin.state.export.formats import WRITERS, Writer, find_formula_headings, find_formulas
+from mosaik.admin.state.export.formats import WRITERS, Writer, write_csv
 from mosaik.admin.state.export.plain import Plain
 from mosaik.admin.state.export.table import Table
 from mosaik.admin.state.values import NoValue
@@ -28,10 +27,12 @@ from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.machines.schema.model import Schema, tag_of
 
 
-def check_target(directory: Path, format: str) -> None:
+def check_target(directory: Path, format: str, *, raw: bool) -> None:
     """Raise `ConfigError` if no state could be exported to this directory in this format."""
     if format not in WRITERS:
         raise ConfigError(f"unknown format {format!r:.80}; use one of {', '.join(WRITERS)}")
+    if raw and format != "csv":
+        raise ConfigError(f"only a csv export has a raw form; {format} leaves all texts unchanged")
     if (suffix := directory.suffix[1:]) in WRITERS and suffix != format:
         raise ConfigError(
             f"{directory} would be a directory of {format} files, one for each attribute; leave out "
@@ -54,6 +55,8 @@ def write_directory(
     wanted: Sequence[str],
     format: str,
     progress: ProgressTracker,
+    *,
+    raw: bool,
 ) -> dict[Path, int]:
     """Write each wanted attribute to a file in ``directory``. This implements `State.export`."""
     check_path(directory, "the export's directory")
@@ -61,9 +64,9 @@ def write_directory(
     names = _select(attributes, wanted)
     counts: dict[Path, int] = {}
     drafts: dict[Path, Path] = {}
-    formulas: dict[Path, Counter[str]] = {}
     try:
-        check_target(directory, format)
+        check_target(directory, format, raw=raw)
+        write = partial(write_csv, raw=True) if raw else WRITERS[format]
         make_directory(directory, sync_output_directory)
         for abandoned in filter(target_of, list(directory.iterdir())):
             abandoned.unlink()
@@ -74,7 +77,7 @@ def write_directory(
                 drafts[path] = draft_of(path)
                 with open(drafts[path], "xb", opener=open_movable) as file:
                     cleanup.callback(drafts[path].unlink, missing_ok=True)
-                    formulas[path] = _write_file(file, table, format, label, progress)
+                    _write_file(file, table, write, label, progress)
                 counts[path] = table.count
             for path, draft in drafts.items():
                 draft.rename(path)
@@ -87,9 +90,6 @@ def write_directory(
         warn(f"{field} is empty in some rows: they have its default, which only the code holds")
     for field in _excluded_within(plain.schema, names.values()):
         warn(f"{field} is left out: it has exclude=True")
-    for path, found in formulas.items():
-        if found:
-            warn(_describe_formulas(path, found))
     return counts
 
 
@@ -98,14 +98,6 @@ def _excluded_within(schema: Schema, names: Iterable[str]) -> list[str]:
     tags = {*map(tag_of, schema.reachable(types))} & schema.classes.keys()
     fields = ((tag, *each) for tag in tags for each in schema.classes[tag].fields.items())
     return sorted(schema.label(tag, name) for tag, name, field in fields if field.is_excluded)
-
-
-def _describe_formulas(path: Path, found: Counter[str]) -> str:
-    columns = ", ".join(f"{name!r:.40} ({count:,})" for name, count in found.most_common(5))
-    return (
-        f"{path} has cells that a spreadsheet would run as a formula, in the columns {columns}. They are "
-        "written unchanged; import these columns as text, or export as parquet or jsonl"
-    )
 
 
 def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
@@ -128,27 +120,16 @@ def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
 
 
 def _write_file(
-    file: BinaryIO, table: Table, format: str, label: str, progress: ProgressTracker
-) -> Counter[str]:
-    """Write one attribute's table to a file in the given format, and sync the file.
-
-    For CSV, returns the number of cells in each column that a spreadsheet would run as a formula.
-    """
-    formulas = Counter[str]()
-
-    def on_batch(advance: ProgressCallback, batch: list[list[Any]]) -> None:
-        advance(len(batch[0]))
-        if format == "csv":
-            formulas.update(find_formulas(table.headings, batch))
-
+    file: BinaryIO, table: Table, write: Writer, label: str, progress: ProgressTracker
+) -> None:
+    """Write one attribute's table to a file, and sync the file."""
     is_complete = False
     while not is_complete:  # At most twice, because the first attempt sees all values.
         file.seek(0)
         file.truncate()
-        formulas.clear()
         with progress(f"writing {label}", table.count) as advance:
             try:
-                is_complete = _attempt(file, table, WRITERS[format], partial(on_batch, advance))
+                is_complete = _attempt(file, table, write, advance)
             except (RecursionError, ValueError) as error:
                 is_deep = isinstance(error, RecursionError)
                 reason = "a value contains itself or is nested too deeply" if is_deep else error
@@ -158,14 +139,9 @@ def _write_file(
                 ) from None
     file.flush()
     sync_file(file.fileno())
-    if format == "csv":
-        formulas.update(find_formula_headings(table.headings))
-    return formulas
 
 
-def _attempt(
-    file: BinaryIO, table: Table, write: Writer, on_batch: Callable[[list[list[Any]]], None]
-) -> bool:
+def _attempt(file: BinaryIO, table: Table, write: Writer, advance: ProgressCallback) -> bool:
     """Write a table with the column types that its first batch of rows needs.
 
     Returns False if a later batch needs wider types. The file must then be written again.
@@ -174,7 +150,7 @@ def _attempt(
     def read() -> Iterator[list[list[Any]]]:
         for batch in table.batches():
             yield batch
-            on_batch(batch)
+            advance(len(batch[0]))
 
     batches = read()
     first = next(batches)

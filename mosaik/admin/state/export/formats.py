@@ -1,23 +1,25 @@
 """Encodes batches of columns as Parquet, CSV or JSON Lines."""
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any, BinaryIO, Final
 
 import msgspec
 
 from mosaik._util.arrow import load_arrow
 from mosaik.admin.state.export.columns import DECIMAL_DIGITS, Heading, Kind
-from mosaik.admin.state.export.plain import json_scalar, json_text
+from mosaik.admin.state.export.plain import json_text
+from mosaik.encoding.tabular import NULL_ROW, escape_formula, fold_name, json_scalar
 
 Batches = Iterable[list[list[Any]]]
 Writer = Callable[[BinaryIO, list[Heading], Batches], None]
 
 #: The bytes of columns that are gathered for one row group of a Parquet file.
 _GROUP_BYTES: Final = 16 << 20
-_needs_quotes: Final = re.compile(r'[",\r\n]|\A\Z').search
-#: A spreadsheet may run a text that starts so, whether or not it has quotes.
-_is_formula: Final = re.compile(r"[\t\r]|\s*[-=+@\uff0d\uff1d\uff0b\uff20]").match
+#: The kinds for which an empty text is a value.
+_TEXTS: Final = (Kind.TEXT, Kind.BYTES)
+_needs_quotes: Final = re.compile(rf'[",\r\n]|\A(?:\s*+|{re.escape(NULL_ROW)})\Z').search
+_is_negative_number: Final = re.compile(r"-[0-9]+(?:\.[0-9]+)?(?:E[-+][0-9]+)?").fullmatch
 
 
 def _write_parquet(file: BinaryIO, headings: list[Heading], batches: Batches) -> None:
@@ -68,39 +70,49 @@ def _arrow_values(heading: Heading, values: list[Any]) -> list[Any]:
     return values
 
 
-def _write_csv(file: BinaryIO, headings: list[Heading], batches: Batches) -> None:
-    file.write(f"{','.join(_quoted(each.name) for each in headings)}\n".encode())
+def write_csv(
+    file: BinaryIO, headings: list[Heading], batches: Batches, *, raw: bool = False
+) -> None:
+    """Write a CSV file in which no text runs as a formula, or with ``raw`` one with unchanged texts."""
+    # The caller of a command may have named a model's extra field, so names are users' text too.
+    names = [each.name if raw else escape_formula(each.name) for each in headings]
+    file.write(f"{','.join(map(_quoted, names))}\n".encode())
+    folded = {*map(fold_name, names)}
+    nulls = _null_row(headings)
     for batch in batches:
-        rows = zip(*map(_csv_cells, headings, batch, strict=False), strict=True)
-        file.write("".join(f"{','.join(row)}\n" for row in rows).encode())
+        columns = [_csv_cells(*each, raw=raw) for each in zip(headings, batch, strict=True)]
+        if headings[0].kind in _TEXTS:
+            columns[0] = [_marked(cell, folded) for cell in columns[0]]
+        lines = (",".join(row) if any(row) else nulls for row in zip(*columns, strict=True))
+        file.write("".join(f"{line}\n" for line in lines).encode())
 
 
-def _csv_cells(heading: Heading, values: list[Any]) -> Iterable[str]:
+def _marked(cell: str, names: set[str]) -> str:
+    """Quote a row's first cell if it looks like a column's name, or an import could skip the row."""
+    return f'"{cell}"' if cell and fold_name(cell) in names and cell[0] != '"' else cell
+
+
+def _null_row(headings: list[Heading]) -> str:
+    """Return the line for a row of only nulls, which an import must not skip as empty."""
+    cells = [""] * len(headings)
+    # Other programs read "" as null too, where it cannot be a text.
+    at = next((at for at, each in enumerate(headings) if each.kind not in _TEXTS), None)
+    cells[at or 0] = NULL_ROW if at is None else '""'
+    return ",".join(cells)
+
+
+def _csv_cells(heading: Heading, values: list[Any], *, raw: bool) -> Iterable[str]:
     is_json = heading.kind is Kind.JSON
+    escapes = not raw and heading.kind in (*_TEXTS, Kind.DURATION)
     for value in _json_values(heading, values):
         if value is None:
             yield ""
+        elif is_json or type(value) is not str:
+            yield _quoted(json_text(value))
+        elif escapes and not (heading.has_decimals and _is_negative_number(value)):
+            yield _quoted(escape_formula(value))
         else:
-            yield _quoted(value if type(value) is str and not is_json else json_text(value))
-
-
-def find_formulas(headings: list[Heading], batch: list[list[Any]]) -> Iterator[str]:
-    """Yield a column's name once for each of its CSV cells that a spreadsheet would run as a formula.
-
-    Numeric columns are not checked, because a negative number is not a formula.
-    """
-    for heading, values in zip(headings, batch, strict=True):
-        if heading.kind in (Kind.TEXT, Kind.BYTES):
-            texts = filter(None, _json_values(heading, values))
-            yield from (heading.name for _ in filter(_is_formula, texts))
-
-
-def find_formula_headings(headings: list[Heading]) -> list[str]:
-    """Return the column names that a spreadsheet would run as formulas.
-
-    Column names are untrusted, because the caller of a command may have named a model's extra field.
-    """
-    return [each.name for each in headings if _is_formula(each.name)]
+            yield _quoted(value)
 
 
 def _quoted(text: str) -> str:
@@ -122,6 +134,6 @@ def _json_values(heading: Heading, values: list[Any]) -> Iterable[Any]:
 #: By the name of the format, which is also the suffix of its files.
 WRITERS: Final[dict[str, Writer]] = {
     "parquet": _write_parquet,
-    "csv": _write_csv,
+    "csv": write_csv,
     "jsonl": _write_jsonl,
 }

@@ -4,17 +4,14 @@ A `Type` is a union: a tuple of the alternatives that the log records for a valu
 `mosaik.admin.state.text` is for people instead: it names every class, and shows an enum's member by its name.
 """
 
-from collections import deque
 from collections.abc import Iterable
-from datetime import datetime, time
 from itertools import repeat
-from math import isfinite
 from typing import Any, Final
 
 import msgspec
 
 from mosaik.admin.state.values import EnumMember, Record
-from mosaik.encoding.clocks import show_clock
+from mosaik.encoding.tabular import COLLECTIONS, JSON_SCALARS, json_scalar
 from mosaik.encoding.wire_type import TAG_FIELD
 from mosaik.machines.schema.model import (
     ANY,
@@ -28,31 +25,10 @@ from mosaik.machines.schema.model import (
 from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.primitives.ids import Digest
 
-#: The name of the column that holds the key of a row. No model can have such a field.
-KEY_COLUMN: Final = "_key"
-#: JSON has no such numbers, so they are text.
-NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
-COLLECTIONS: Final = (list, tuple, deque, set, frozenset)
-_JSON_SCALARS: Final = frozenset((type(None), bool, int, str))
-
 
 def json_text(value: Any) -> str:
     """Return the JSON text of a value that `Plain.json` has converted to JSON types."""
     return msgspec.json.encode(value).decode()
-
-
-def json_scalar(value: Any) -> Any:
-    """Convert a scalar of the standard library, such as a date or a `Decimal`, to a JSON type."""
-    if value.__class__ in _JSON_SCALARS:
-        return value
-    if isinstance(value, float):
-        return value if isfinite(value) else NOT_FINITE[str(value)]
-    if isinstance(value, datetime | time):
-        return show_clock(value)
-    try:
-        return msgspec.to_builtins(value)
-    except TypeError:  # such as a time zone
-        return str(value)
 
 
 class Plain:
@@ -110,7 +86,7 @@ class Plain:
 
         Any other value is returned unchanged.
         """
-        if value.__class__ in _JSON_SCALARS:
+        if value.__class__ in JSON_SCALARS:
             return value
         if isinstance(value, EnumMember):
             return value.name if value.value is None else value.value

@@ -6,15 +6,9 @@ from typing import Any, Final
 
 from mosaik.admin.state.attributes import Attributes
 from mosaik.admin.state.export.columns import Column, Heading
-from mosaik.admin.state.export.plain import (
-    COLLECTIONS,
-    KEY_COLUMN,
-    Plain,
-    entry_types,
-    item_type,
-    json_text,
-)
+from mosaik.admin.state.export.plain import Plain, entry_types, item_type, json_text
 from mosaik.admin.state.values import NoValue, Record
+from mosaik.encoding.tabular import COLLECTIONS, KEY_COLUMN
 from mosaik.machines.schema.model import ANY, Container, Type
 
 _VALUE_COLUMN: Final = "value"

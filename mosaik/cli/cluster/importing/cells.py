@@ -2,11 +2,12 @@
 
 Each cell is converted to JSON, and is then decoded like an argument of ``mosaik execute``. The declared type
 alone decides how the text of a CSV cell becomes JSON, so "007" is never a number in one row and a text in the
-next.
+next. A text that does not decode is tried once more, in the spelling that JSON has for that type.
 """
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
@@ -14,12 +15,15 @@ from typing import Any, Final, Literal, NotRequired, Required, get_args, get_ori
 
 import msgspec
 
-from mosaik.admin.state.export.plain import COLLECTIONS, NOT_FINITE, json_scalar
+from mosaik.cli.cluster.importing.dialect import Dialect
+from mosaik.cli.cluster.importing.limits import check_json
+from mosaik.cli.cluster.importing.spellings import respell_date, respell_number, respell_time
 from mosaik.encoding.annotations import annotations_within, bare_type, class_in, union_members
 from mosaik.encoding.codec import json_decoder
 from mosaik.encoding.masking import MASK, excluded_fields
 from mosaik.encoding.records import fields_of, is_model, is_record
 from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.tabular import COLLECTIONS, NOT_FINITE, json_scalar
 from mosaik.encoding.text_form import is_textual
 from mosaik.encoding.wire_type import extended, validated_class
 from mosaik.primitives.ids import Digest
@@ -30,6 +34,15 @@ OMITTED: Final = object()
 _BARE_MASK: Final = MASK.encode()
 _MASK_IN_JSON: Final = msgspec.json.encode(MASK)
 _BOOLEANS: Final = {"true": b"true", "false": b"false"}
+#: As PostgreSQL, SQLite and people write them.
+_OTHER_BOOLEANS: Final = {
+    **dict.fromkeys(("t", "yes", "1"), "true"),
+    **dict.fromkeys(("f", "no", "0"), "false"),
+}
+_SIMPLE_TYPES: Final = {of: cls for cls in (str, int, float, bool) for of in (cls, cls | None)}
+#: No number or time is longer, and the patterns for them could take long.
+_MAX_RESPELLED: Final = 1000
+_STANDARD: Final = Dialect()
 _NOT_FINITE: Final = {
     f"{quote}{text}{quote}".encode(): float(text)
     for text in (*NOT_FINITE, *NOT_FINITE.values())
@@ -44,45 +57,104 @@ class CellReader:
     file writes every type as text, as CSV does.
     """
 
-    def __init__(self, of: Any, *, is_optional: bool, is_text: bool) -> None:
+    def __init__(
+        self, of: Any, *, is_optional: bool, is_text: bool, dialect: Dialect = _STANDARD
+    ) -> None:
         if get_origin(of) in (Required, NotRequired):
             is_optional = get_origin(of) is NotRequired
             of = get_args(of)[0]
         self._decode = json_decoder(extended(of), construct=True)
         self._is_optional = is_optional
         self._is_text = is_text
-        self._is_plain_text = of in (str, str | None)
+        self._dialect = dialect
+        self._simple_class = next((cls for it, cls in _SIMPLE_TYPES.items() if it == of), None)
         classes = {*_classes_of(of)}
         self._allows_none = bool(classes & {NoneType, Any, object})
         self._classes = classes - {NoneType, msgspec.UnsetType}
         self._takes_only_text = all(map(_is_text_in_json, self._classes))
         self._takes_only_numbers = float in classes and self._classes <= {int, float}
         self._takes_any_text = str in map(class_in, union_members(of)) and self._takes_only_text
+        self._is_numeric = bool(self._classes) and self._classes <= {int, float, Decimal}
+        #: Then 1.234 decodes, but as the wrong number.
+        self._has_decimal_comma = self._is_numeric and dialect.decimal_mark == "comma"
         within = (class_in(part) for _, part in annotations_within(of))
         self._has_excluded = any(map(excluded_fields, filter(is_model, within)))
+
+    def specialized(self) -> Callable[[Any], Any]:
+        """Return a function that equals `read`, but is faster for the usual cells of a simple type."""
+        cls, read = self._simple_class, self.read
+        if cls is None or self._has_decimal_comma:
+            return read
+        decode: Callable[[Any], Any] = msgspec.json.Decoder(cls).decode
+        encoded_class = str if self._is_text and cls is not str else msgspec.Raw
+
+        def read_simple(cell: Any) -> Any:
+            value = cell
+            if cell.__class__ is encoded_class:
+                try:
+                    value = decode(cell)
+                except ValueError:
+                    return read(cell)
+            return value if value.__class__ is cls and value != MASK else read(cell)
+
+        return read_simple
 
     def read(self, cell: Any) -> Any:
         """Return the value of a cell, or `OMITTED` if the field gets its default. Raises `ValueError`."""
         if cell is None:
             return self._read_empty()
-        if self._is_plain_text and cell.__class__ is str and cell != MASK:
-            return cell
-        if (encoded := self._as_json(cell)) == b"null":
+        if self._has_decimal_comma and (text := self._text_in(cell)) is not None:
+            return self._read_respelled(text)
+        try:
+            return self._read_json(self._as_json(cell))
+        except ValueError:
+            if self._takes_any_text or (text := self._text_in(cell)) is None:
+                raise
+        return self._read_respelled(text)
+
+    def _text_in(self, cell: Any) -> str | None:
+        """Return the text of a cell, unless it has none or the file should have had another type there."""
+        if isinstance(cell, msgspec.Raw) and self._takes_only_text and bytes(cell)[:1] == b'"':
+            return msgspec.json.decode(cell, type=str)
+        return cell if isinstance(cell, str) and (self._is_text or self._takes_only_text) else None
+
+    def _read_respelled(self, text: str) -> Any:
+        classes, dialect = self._classes, self._dialect
+        if not (text := text.strip()) and self._is_text:
+            return self._read_empty()
+        if len(text) > _MAX_RESPELLED:
+            return self._read_json(self._as_json(text))
+        if self._is_numeric:
+            text = respell_number(text, dialect.decimal_mark, is_whole=classes == {int})
+        elif classes == {bool}:
+            text = _OTHER_BOOLEANS.get(text.lower(), text)
+        elif classes == {time}:
+            text = respell_time(text)
+        elif classes in ({date}, {datetime}):
+            text = respell_date(text, dialect.date_order, has_time=datetime in classes)
+        return self._read_json(self._as_json(text))
+
+    def _read_json(self, encoded: bytes) -> Any:
+        if encoded == b"null":
             return self._read_empty()
         # The type does not matter: the command may take a `str`, and make a secret of it.
         if _MASK_IN_JSON in encoded or encoded == _BARE_MASK:
             raise ValueError("an export has masked this secret; put the real one in its place")
         if self._takes_only_numbers and encoded in _NOT_FINITE:
             return _NOT_FINITE[encoded]
+        check_json(encoded)
         try:
             value = self._decode(encoded)
+        except RecursionError:
+            raise ValueError("the value is nested too deeply; flatten it") from None
         except msgspec.ValidationError:
             raise
         except msgspec.DecodeError:
             names = " or ".join(sorted(getattr(it, "__name__", "a value") for it in self._classes))
-            raise ValueError(
-                f'expected {names}, written as in JSON, such as 12, 0.5, true, [1, 2] or "text"'
-            ) from None
+            form = 'as in JSON, such as 12, 0.5, true, [1, 2] or "text"'
+            if self._is_numeric:
+                form = "in digits and without a unit, such as 12 or -3"
+            raise ValueError(f"expected {names}, written {form}") from None
         if self._has_excluded:
             _require_excluded_fields(value)
         return value

@@ -1,34 +1,43 @@
 """`CommandBuilder`, which turns each row of an imported file into a command.
 
 A column supplies an argument of the command. If exactly one argument is a record (a class with fields, such
-as a dataclass), a column may instead supply a field of that record.
+as a dataclass), a column may instead supply a field of that record. The letter case and the spacing of a
+column's name do not matter.
 """
 
-from collections.abc import Callable, Collection, Mapping, Set
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from typing import Any, NamedTuple, get_args
 
-from mosaik.admin.state.export.plain import KEY_COLUMN
 from mosaik.cli.cluster.importing.cells import OMITTED, CellReader, describe_lacking
-from mosaik.cli.cluster.importing.files import ColumnError
+from mosaik.cli.cluster.importing.dialect import Dialect
 from mosaik.encoding.annotations import bare_type, bound_fields, class_in, unaliased
 from mosaik.encoding.masking import excluded_fields, masked_text
-from mosaik.encoding.records import construct_record, is_record
+from mosaik.encoding.records import is_record, record_constructor
+from mosaik.encoding.tabular import KEY_COLUMN, fold_name
 from mosaik.encoding.wire_type import allows_extra, extra_type
 
-#: The name of a field, its column, and what reads a cell of that.
-_Source = tuple[str, str, Callable[[Any], Any]]
+#: The name of a field, the position of its column, and what reads a cell of that.
+_Source = tuple[str, int, Callable[[Any], Any]]
+
+
+class ColumnError(ValueError):
+    """The names of a file's columns are wrong, as opposed to the value in one cell."""
 
 
 class _Fields:
     """A `CellReader` for each field of a class such as a dataclass, or for each argument of a command."""
 
-    def __init__(self, of: Any, *, is_text: bool) -> None:
+    def __init__(self, of: Any, dialect: Dialect, *, is_text: bool) -> None:
         self.cls = class_in(of)
+        self.construct = record_constructor(self.cls)
         optional = getattr(self.cls, "__optional_keys__", ())
         self.required = {it.name for it in bound_fields(of) if not it.has_default} - {*optional}
         self.readers = {
             it.name: CellReader(
-                it.annotation, is_optional=it.name not in self.required, is_text=is_text
+                it.annotation,
+                is_optional=it.name not in self.required,
+                is_text=is_text,
+                dialect=dialect,
             )
             for it in bound_fields(of)
         }
@@ -36,18 +45,18 @@ class _Fields:
         self.extra: CellReader | None = None
         if allows_extra(self.cls):
             values = get_args(bare_type(extra_type(self.cls)))[-1]
-            self.extra = CellReader(values, is_optional=True, is_text=is_text)
+            self.extra = CellReader(values, is_optional=True, is_text=is_text, dialect=dialect)
 
-    def sources(self, columns: Mapping[str, str], others: Set[str] = frozenset()) -> list[_Source]:
+    def sources(self, columns: Mapping[str, int], others: Set[str] = frozenset()) -> list[_Source]:
         """Return the field name, the column and the function that reads a cell, for each field's column.
 
-        ``columns`` maps field names to columns. If the class allows extra fields, every other column is read
-        as an extra field, unless its name is in ``others``.
+        ``columns`` maps field names to positions. If the class allows extra fields, every other column is
+        read as an extra field, unless its name is in ``others``.
         """
         sources: list[_Source] = []
         for name, column in columns.items():
             if name in self.readers:
-                sources.append((name, column, self.readers[name].read))
+                sources.append((name, column, self.readers[name].specialized()))
             elif self.extra is not None and name not in others:
                 sources.append((name, column, self.extra.read_extra))
         return sources
@@ -56,12 +65,14 @@ class _Fields:
 class _Layout(NamedTuple):
     """The columns from which a row of an import takes a command's arguments and a record's fields.
 
-    ``record`` is None unless the record's fields are spread over several columns.
+    ``record`` is None unless the record's fields are spread over several columns. ``unnamed`` has the
+    positions of the columns without a name, which must be empty.
     """
 
     columns: tuple[str, ...]
     arguments: list[_Source]
     record: list[_Source] | None
+    unnamed: list[int]
 
 
 class CommandBuilder:
@@ -70,51 +81,98 @@ class CommandBuilder:
     ``is_text`` says that the file writes every type as text, as CSV does.
     """
 
-    def __init__(self, name: str, call: Any, *, is_text: bool) -> None:
-        self._arguments = _Fields(call, is_text=is_text)
+    def __init__(self, name: str, call: Any, dialect: Dialect, *, is_text: bool) -> None:
+        self._arguments = _Fields(call, dialect, is_text=is_text)
         types = {it.name: bare_type(unaliased(it.annotation)) for it in bound_fields(call)}
         records = [argument for argument, of in types.items() if is_record(class_in(of))]
-        self._takes = f"{name} takes the columns: {', '.join(types) or 'none'}"
+        #: The end of a message about the columns.
+        self.takes = f"{name} takes the columns: {', '.join(types) or 'none'}"
         self._record_name = records[0] if len(records) == 1 else ""
         self._record: _Fields | None = None
         if self._record_name:
-            self._record = _Fields(types[self._record_name], is_text=is_text)
-            self._takes += f"; or in place of {records[0]}: {', '.join(self._record.readers)}"
+            self._record = _Fields(types[self._record_name], dialect, is_text=is_text)
+            self.takes += f"; or in place of {records[0]}: {', '.join(self._record.readers)}"
+        fields = self._record or self._arguments
+        #: True if a file may consist of columns that the command does not declare.
+        self.takes_any_columns = fields.extra is not None and not fields.required
+        self._names = {KEY_COLUMN, *self._arguments.readers, *fields.readers}
+        self._folded = {*map(fold_name, self._names - {KEY_COLUMN})}
+        self._ignored = {*map(fold_name, dialect.ignore_column)}
         #: The layout of the previous row, which the next row usually has too.
         self._layout: _Layout | None = None
 
-    def build(self, cells: dict[str, Any]) -> Any:
+    def is_known(self, column: str) -> bool:
+        """Return True if a column has the name of an argument or a field."""
+        return column in self._names or fold_name(column) in self._folded
+
+    def check_columns(self, columns: tuple[str, ...]) -> None:
+        """Raise `ColumnError` if the command does not take one of these columns."""
+        self._layout = self._match(columns)
+
+    def build(self, columns: tuple[str, ...], cells: Sequence[Any]) -> Any:
         """Return the command of a row, or raise `ValueError`. Validators and default factories run."""
-        layout, columns = self._layout, tuple(cells)
+        layout = self._layout
         if layout is None or layout.columns != columns:
             layout = self._layout = self._match(columns)
-        values = _read(layout.arguments, cells)
+        for at in layout.unnamed:
+            if cells[at]:
+                raise ValueError(
+                    f"column {at + 1} has a value but no name; name it, or pass --ignore-column ''"
+                )
+        problems: list[str] = []
+        values = _read(layout.arguments, cells, problems) if layout.arguments else {}
         if self._record is not None and layout.record is not None:
-            fields = _read(layout.record, cells)
-            values[self._record_name] = self._construct(self._record, fields)
+            fields = _read(layout.record, cells, problems)
+            if not problems:
+                values[self._record_name] = self._construct(self._record, fields)
+        if problems:
+            raise ValueError(". ".join(problems))
         return self._construct(self._arguments, values)
 
     def _match(self, columns: tuple[str, ...]) -> _Layout:
         """Find the field of each column, or raise `ColumnError`."""
         arguments = self._arguments
-        named = {column: column for column in columns if column != KEY_COLUMN}
+        named = self._positions(columns)
+        key = named.pop(KEY_COLUMN, None)
         given = named.copy()
-        if KEY_COLUMN in columns and "key" in arguments.readers:
-            given["key"] = KEY_COLUMN
+        if key is not None and "key" in arguments.readers:
+            given["key"] = key
         unknown = named.keys() - arguments.readers.keys()
         record = self._record if self._has_fields(named, unknown) else None
         if record is not None:
             unknown -= record.readers.keys()
             given.pop(self._record_name, None)
         if unknown and (record or arguments).extra is None:
-            name = min(unknown)
-            has_other_separator = len(named) == 1 and (";" in name or "\t" in name)
-            remedy = "separate the columns with commas" if has_other_separator else self._takes
-            raise ColumnError(f"unknown column {name!r:.100}; {remedy}")
+            listed = ", ".join(f"{name!r:.100}" for name in sorted(unknown)[:10])
+            raise ColumnError(
+                f"unknown column {listed}; {self.takes}. To leave a column out, name it with "
+                "--ignore-column"
+            )
         if record is not None and (lacking := record.excluded - named.keys()):
             raise ColumnError(describe_lacking(record.cls, min(lacking)))
         fields = None if record is None else record.sources(named, arguments.readers.keys())
-        return _Layout(columns, arguments.sources(given), fields)
+        unnamed = [at for at, column in enumerate(columns) if self._is_unnamed(column)]
+        return _Layout(columns, arguments.sources(given), fields, unnamed)
+
+    def _is_unnamed(self, column: str) -> bool:
+        return not column.strip() and "" not in self._ignored
+
+    def _positions(self, columns: tuple[str, ...]) -> dict[str, int]:
+        """Return the position of each column, by its name as the code spells it."""
+        lacking = self._names - {KEY_COLUMN, *columns}
+        positions: dict[str, int] = {}
+        for at, column in enumerate(columns):
+            name = column
+            if (self._ignored and fold_name(column) in self._ignored) or not column.strip():
+                continue
+            if column.strip().lower() == KEY_COLUMN:
+                name = KEY_COLUMN
+            elif column not in self._names:
+                similar = [each for each in lacking if fold_name(each) == fold_name(column)]
+                name = similar[0] if len(similar) == 1 else column
+            if positions.setdefault(name, at) != at:
+                raise ColumnError(f"2 columns have the name {name!r:.100}; keep one")
+        return positions
 
     def _has_fields(self, columns: Collection[str], unknown: Set[str]) -> bool:
         """Return True if the command's record argument has one column per field, instead of one cell."""
@@ -125,9 +183,9 @@ class CommandBuilder:
 
     def _construct(self, fields: _Fields, values: dict[str, Any]) -> Any:
         try:
-            return construct_record(fields.cls, values)
+            return fields.construct(values)
         except TypeError as error:
-            text, may_lack_field = f"{error}; {self._takes}", True
+            text, may_lack_field = f"{error}; {self.takes}", True
         except ValueError as error:
             text = masked_text(error)
             may_lack_field = "Field required" in text  # Pydantic's words
@@ -136,13 +194,13 @@ class CommandBuilder:
         raise ColumnError(text) if lacks_column else ValueError(text)
 
 
-def _read(sources: list[_Source], cells: dict[str, Any]) -> dict[str, Any]:
+def _read(sources: list[_Source], cells: Sequence[Any], problems: list[str]) -> dict[str, Any]:
+    """Return the values of the fields, and add to ``problems`` what is wrong with each bad cell."""
     values: dict[str, Any] = {}
-    for name, column, read in sources:
+    for name, at, read in sources:
         try:
-            value = read(cells[column])
+            if (value := read(cells[at])) is not OMITTED:
+                values[name] = value
         except (ValueError, TypeError) as error:
-            raise ValueError(f"{name}: {masked_text(error)}") from None
-        if value is not OMITTED:
-            values[name] = value
+            problems.append(f"{name}: {masked_text(error)}")
     return values

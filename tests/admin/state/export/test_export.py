@@ -1,6 +1,5 @@
 """`State.export`, with DuckDB as the reader."""
 
-import json
 import sys
 from collections import deque
 from dataclasses import dataclass
@@ -169,23 +168,27 @@ async def test_failed_export_leaves_no_file_and_replaces_none(
 
 
 class Sheet(Machine, name="sheet"):
-    texts: dict[str, str] = {"=key": "=1+1", "b": " @a", "c": "a=b", "d": "-x"}
-    numbers: dict[int, Decimal] = {-1: Decimal("-1.5")}
+    texts: dict[str, str] = {"=key": "=1+1", "b": " @a", "c": "a=b", "d": "'-x", "e": "'t Hooft"}
+    numbers: dict[int, Decimal] = {-1: Decimal("-1.5"), -2: Decimal("-1E+50")}
+    nothing: int | None = None
 
 
-async def test_csv_export_warns_of_formulas_and_keeps_them_exact(
-    members: Members,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+async def test_csv_export_writes_no_text_as_a_formula_unless_it_is_raw(
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     member = await members.start(SERVING, machine=Sheet)
     await member.group.backup("backup")
     await member.stop()
-    for format, count in (("jsonl", 0), ("csv", 1)):
-        assert main(f"state export {format} --format {format} --from backup --json".split()) == 0
-        output, errors = capsys.readouterr()
-        assert len(warnings := json.loads(output)["warnings"]) == errors.count("formula") == count
-        assert all("'value' (3), '_key' (1)" in each for each in warnings)
-    assert Path("csv/texts.csv").read_text() == "_key,value\n=key,=1+1\nb, @a\nc,a=b\nd,-x\n"
+    export = ["state", "export", "--from", "backup"]
+    assert main([*export, "safe", "--format=csv"]) == 0
+    assert Path("safe/texts.csv").read_text() == (
+        "_key,value\n'=key,'=1+1\nb,' @a\nc,a=b\nd,''-x\ne,'t Hooft\n"
+    )
+    assert Path("safe/numbers.csv").read_text() == "_key,value\n-1,-1.5\n-2,-1E+50\n"
+    assert Path("safe/nothing.csv").read_text() == 'value\n""\n'
+    assert main([*export, "raw", "--format=csv", "--raw"]) == 0
+    assert Path("raw/texts.csv").read_text() == (
+        "_key,value\n=key,=1+1\nb, @a\nc,a=b\nd,'-x\ne,'t Hooft\n"
+    )
+    assert main([*export, "other", "--format=jsonl", "--raw"]) == 1

@@ -3,24 +3,25 @@
 import asyncio
 import json
 import sys
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, IntEnum
-from io import BytesIO
 from math import inf
 from pathlib import Path
-from typing import Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import click
 import pydantic
 import pytest
 
 from mosaik import Machine, Operator, Rejected, Table, command, query
 from mosaik.cli import main
-from mosaik.cli.cluster.importing import files
-from mosaik.cli.cluster.importing.commands import CommandBuilder
+from mosaik.cli.cluster.calls import execute
+from mosaik.cli.cluster.importing.options import refuse_row_options
+from tests.cli.cluster.importing.reading import Dog, Point
 from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
 from tests.support.members import AnyGroup, Members
@@ -36,29 +37,14 @@ class Level(IntEnum):
     HIGH = 2
 
 
-class Point(NamedTuple):
-    y: int
-    x: int
-
-
 @dataclass
 class Cat:
     __tag__ = "Kitten"
     name: str
 
 
-@dataclass
-class Dog:
-    name: str
-
-
 class Box(pydantic.BaseModel, Generic[T]):
     item: T
-
-
-class Account(pydantic.BaseModel):
-    name: str
-    digest: str = pydantic.Field(default="", exclude=True)
 
 
 class Item(pydantic.BaseModel, extra="allow"):
@@ -93,6 +79,7 @@ ITEMS = [
     Item(id=2, text="", note="", ratio=-inf, blob=b"", either=7, body={"a": [None]}, pet=Dog("")),
     Item(id=3, text=' a,"b"\r\n\0é', note=None, ok=False, naive=None, either="", body=None),
     Item.model_validate({"id": 4, "text": "null", "note": "null", "more": "12"}),
+    Item(id=5, text="=1+1", note="'-x", blob=b"\xf8", price=Decimal("-1.10")),
 ]
 
 
@@ -158,7 +145,7 @@ async def test_export_of_each_format_imports_as_the_same_rows(node: Node) -> Non
         output, _ = await node.run(
             f"state export {format} --format {format} --at {full.end} --json"
         )
-        assert [each["rows"] for each in json.loads(output)["files"]] == [4, 1]
+        assert [each["rows"] for each in json.loads(output)["files"]] == [5, 1]
         await node.run(f"execute add --rows {format}/items.{format}")
         await node.run(f"execute put --rows {format}/names.{format}")
         assert await node.group.query(Store.all()) == (ITEMS, {5: "007"}), format
@@ -175,7 +162,8 @@ async def test_stopped_import_names_the_line_and_its_advice_works(node: Node) ->
     report = json.loads(output)
     assert (report["applied"], report["skip"], report["failed"][0]["line"]) == (1, 4, 8)
     output, errors = await node.run("execute put --rows a.csv --skip 5 --keep-going", 1)
-    assert (output, "line 9 (row 6)" in errors) == ("1 row applied, and 1 rejected\n", True)
+    assert output == "1 row applied, and 1 rejected; skipped 1 empty row\n"
+    assert "line 9 (row 6)" in errors
     assert [*(await node.group.query(Store.all()))[1]] == [1, 2, 3, 4]
 
 
@@ -217,80 +205,33 @@ async def test_export_starts_again_when_its_member_is_lost(
     assert Path("out/names.csv").read_text() == "_key,value\n1,a\n"
 
 
-def read(content: bytes, *arguments: Any, suffix: str = "csv") -> list[Any]:
-    file = files.format_of(Path(f"a.{suffix}"))(BytesIO(content))
-    builder = CommandBuilder("call", make_dataclass("Call", arguments), is_text=file.is_text)
-    return [[*builder.build(file.cells(row)).__dict__.values()] for row in file.rows()]
+@pytest.mark.real_time
+async def test_dirty_file_is_checked_without_a_member_and_imported_in_one_run(node: Node) -> None:
+    rows = ["Names", "Key;Value", "1;a", "x;b", ";", f"3;{'x' * (5 << 20)}", "1;again", "5", "6;f"]
+    Path("a.csv").write_text("\r\n".join(rows), encoding="utf-16")
+    output, errors = await node.run("execute put --rows a.csv --dry-run --network other --json", 1)
+    report = json.loads(output)
+    assert (report["valid"], report["invalid"], report["without_data"]) == (3, 3, 2)
+    assert [(each["row"], each["line"]) for each in report["failed"]] == [(2, 4), (3, 6), (5, 8)]
+    assert "a.csv, line 4 (row 2): key: expected int" in errors
+    assert await node.group.query(Store.all()) == ([], {})
+    output, errors = await node.run("execute put --rows a.csv --keep-going", 1)
+    assert (
+        output == "2 rows applied, 3 invalid, and 1 rejected; skipped 1 title line, 1 empty row\n"
+    )
+    assert "a.csv, line 7 (row 4): Rejected: taken" in errors
+    assert await node.group.query(Store.all()) == ([], {1: "a", 6: "f"})
+
+    Path("b.csv").write_text("key,value\n7,g\nx,h\n8,i\ny,j\nvalue,key\nk,9\n")
+    output, errors = await node.run("execute put --rows b.csv --skip 1 --keep-going --json", 1)
+    report = json.loads(output)
+    assert (report["applied"], report["invalid"], report["skip"]) == (1, 2, 4)
+    assert "line 6 (row 5): this is a header with the columns in another order" in errors
+    assert "to leave it out" not in errors
 
 
-def test_parquet_of_another_writer_is_read_by_the_declared_types(tmp_path: Path) -> None:
-    columns = "1.5 a, [{'name': 'rex'}] b, MAP {1: DATE '2026-03-01'} c, '[1]'::JSON d, 'x'::BLOB e"
-    with pytest.importorskip("duckdb").connect(config={"threads": 1}) as database:
-        database.sql(f"COPY (SELECT {columns}) TO '{tmp_path / 'a.parquet'}'")
-    content = (tmp_path / "a.parquet").read_bytes()
-    arguments = [("a", float), ("b", list[Dog]), ("c", dict[int, date]), ("d", set[int])]
-    rows = read(content, *arguments, ("e", bytes), suffix="parquet")
-    assert rows == [[1.5, [Dog("rex")], {1: date(2026, 3, 1)}, {1}, b"x"]]
-    with pytest.raises(ValueError, match="e: the file has bytes"):
-        read(content, *arguments, ("e", str), suffix="parquet")
-
-
-class Partial(TypedDict):
-    a: NotRequired[int]
-    b: int
-
-
-@pytest.mark.parametrize(
-    ("content", "arguments", "expected"),
-    [
-        (b"\xef\xbb\xbfa,b\r\n007,TRUE\r\n", [("a", str), ("b", bool)], ["007", True]),
-        (b'a,b,c\n"""","",', [(it, str | None) for it in "abc"], ['"', "", None]),
-        (b"a,b\n,", [("a", str, "x"), ("b", int, 5)], ["", 5]),
-        (b"a\n\n", [("a", int | None)], [None]),
-        (b"_key,name\n1,rex", [("key", int), ("dog", Dog)], [1, Dog("rex")]),
-        (b"name\nrex", [("name", str), ("dog", Dog)], ["rex", Dog("rex")]),
-        (b'dog\n"{""name"": ""rex""}"', [("dog", Dog)], [Dog("rex")]),
-        (b"x,y\n1,2", [("x", Point)], [Point(2, 1)]),
-        (b"a,b\n,2", [("row", Partial)], [{"b": 2}]),
-    ],
-)
-def test_csv_cells_are_read_by_the_declared_types(
-    content: bytes, arguments: list[Any], expected: list[Any]
-) -> None:
-    assert read(content, *arguments) == [expected]
-
-
-@pytest.mark.parametrize(
-    ("content", "of", "error"),
-    [
-        (b"a\n1.5", int, "a: Expected `int`"),
-        (b"a\n1", bool, "a: Expected `bool`"),
-        (b"a\n01/02/2026", date, "a: Invalid RFC3339"),
-        (b"a\nann", int | str, "as in JSON"),
-        (b"a\n\n", int, "the cell is empty"),
-        (b"a\n**********", pydantic.SecretStr | None, "masked"),
-        (b"a\n**********", str, "masked"),
-        (b'a\n"[""**********""]"', list[str], "masked"),
-        (b"name\nann", Account, "Account.digest is missing"),
-        (b'a\n"[{""name"": ""ann""}]"', list[Account], "Account.digest is missing"),
-        (b"a,b\n1,2", int, "unknown column 'b'; call takes the columns: a"),
-        (b"a;b\n1;2", int, "separate the columns with commas"),
-        (b"a\tb\n1\t2", int, "separate the columns with commas"),
-        (b"a,a\n1,2", int, "2 columns have the name"),
-        (b"a\n1,2", int, "has 2 cells"),
-        (b'a\n"open\n', str, "check the quotes"),
-        (b"a\n\xe9", str, "not UTF-8"),
-        (b"id\n0", Item, "^id: Input should be greater than 0$"),
-        (b"x\n1", Point, "missing.*'y'"),
-        (b'{"a": "1"}', int, "a: Expected `int`"),
-        (b'{"a": null}', str, "the cell is empty"),
-        (b'{"a": "' + b"x" * 200_000 + b'"}', str, "more than 200000 bytes"),
-    ],
-    ids=lambda value: repr(value[:12]) if isinstance(value, bytes) else None,
-)
-def test_row_that_would_need_a_guess_is_refused(
-    monkeypatch: pytest.MonkeyPatch, content: bytes, of: Any, error: str
-) -> None:
-    monkeypatch.setattr(files, "_MAX_ROW_BYTES", 200_000)
-    with pytest.raises(ValueError, match=error):
-        read(content, ("a", of), suffix="jsonl" if content.startswith(b"{") else "csv")
+@pytest.mark.parametrize("option", ["--dry-run", "--skip 1", "--encoding latin1"])
+def test_option_of_an_import_needs_rows(option: str) -> None:
+    context = execute.make_context("execute", ["put", *option.split()])
+    with context, pytest.raises(click.UsageError, match=f"{option.split()[0]} needs --rows"):
+        refuse_row_options(["skip", "dry_run", "encoding"])

@@ -1,0 +1,15 @@
+"""`Dialect`: the options that settle what a file does not say about itself."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+
+@dataclass(frozen=True)
+class Dialect:
+    """How a file is written. Each field is the option of ``mosaik execute`` with that name."""
+
+    encoding: str = "utf-8"
+    decimal_mark: Literal["point", "comma"] | None = None
+    date_order: Literal["dmy", "mdy"] | None = None
+    ignore_column: tuple[str, ...] = ()
+    raw: bool = False

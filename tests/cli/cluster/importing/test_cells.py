@@ -1,0 +1,127 @@
+"""How the cells of a row become the arguments of a command."""
+
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from typing import Literal, NotRequired, TypedDict
+
+import pydantic
+import pytest
+
+from tests.cli.cluster.importing.reading import Dog, Point, read
+
+at = datetime.fromisoformat
+
+
+class Partial(TypedDict):
+    a: NotRequired[int]
+    b: int
+
+
+class Account(pydantic.BaseModel):
+    name: str
+    digest: str = pydantic.Field(default="", exclude=True)
+
+
+class Item(pydantic.BaseModel):
+    id: pydantic.PositiveInt
+
+
+@pytest.mark.parametrize(
+    ("content", "arguments", "expected"),
+    [
+        (b"\xef\xbb\xbfa,b\r\n007,TRUE\r\n", [("a", str), ("b", bool)], ["007", True]),
+        (b'a,b,c\n"""","",', [(it, str | None) for it in "abc"], ['"', "", None]),
+        (b"c,a,b\n1,,", [("c", int), ("a", str, "x"), ("b", int, 5)], [1, "", 5]),
+        (b'a,b\n"",""', [("a", int | None), ("b", date | None)], [None, None]),
+        (b"_key,name\n1,rex", [("key", int), ("dog", Dog)], [1, Dog("rex")]),
+        (b"name\nrex", [("name", str), ("dog", Dog)], ["rex", Dog("rex")]),
+        (b'dog\n"{""name"": ""rex""}"', [("dog", Dog)], [Dog("rex")]),
+        (b"x,y\n1,2", [("x", Point)], [Point(2, 1)]),
+        (b"a,b\n,2", [("row", Partial)], [{"b": 2}]),
+    ],
+)
+def test_csv_cells_are_read_by_the_declared_types(content, arguments, expected):
+    assert read(content, *arguments) == [expected]
+
+
+@pytest.mark.parametrize(
+    ("text", "of", "options", "expected"),
+    [
+        ("2026-03-01 14:30:00+00", datetime, {}, datetime(2026, 3, 1, 14, 30, tzinfo=UTC)),
+        ("2026-03-01 14:30:00.25-05", pydantic.AwareDatetime, {}, at("2026-03-01T14:30:00.25-05")),
+        ("2026/3/1 9:05 UTC", datetime, {}, at("2026-03-01T09:05Z")),
+        ("3/14/2026 12:30:01 AM", datetime | None, {}, at("2026-03-14T00:30:01")),
+        ("14.03.2026", datetime, {}, at("2026-03-14")),
+        ("02/02/2026", date, {}, date(2026, 2, 2)),
+        ("1-Feb-2026", date, {}, date(2026, 2, 1)),
+        ("March 1, 2026", date, {}, date(2026, 3, 1)),
+        ("2026-03-01 00:00:00", date, {}, date(2026, 3, 1)),
+        ("01/02/2026", date, {"date_order": "dmy"}, date(2026, 2, 1)),
+        ("01/02/2026", date, {"date_order": "mdy"}, date(2026, 1, 2)),
+        ("12:30 pm", time, {}, time(12, 30)),
+        ("t", bool, {}, True),
+        ("0", bool, {}, False),
+        ("+012.0", int, {}, 12),
+        ("\u2212.5", float, {}, -0.5),
+        ("1,234.50", Decimal, {}, Decimal("1234.5")),
+        ("1,500", int, {"decimal_mark": "point"}, 1500),
+        ("1,500", float, {"decimal_mark": "comma"}, 1.5),
+        ("1.500", float, {"decimal_mark": "comma"}, 1500),
+        ("-1\u00a0234,5", Decimal, {"decimal_mark": "comma"}, Decimal("-1234.5")),
+        ("1,5", str, {"decimal_mark": "comma"}, "1,5"),
+        (" on ", Literal["on"], {}, "on"),
+        ("'t Hooft", str, {}, "'t Hooft"),
+        ("''=1", str, {}, "'=1"),
+        ("'=1", str, {"raw": True}, "'=1"),
+    ],
+)
+def test_cell_with_one_reading_is_read(text, of, options, expected):
+    assert read(f'a\n"{text}"'.encode(), ("a", of), **options) == [[expected]]
+
+
+@pytest.mark.parametrize(
+    ("text", "of", "options", "error"),
+    [
+        ("01/02/2026", date, {}, "pass --date-order"),
+        ("01.02.2026 10:00", datetime, {}, "pass --date-order"),
+        ("14/03/2026", date, {"date_order": "mdy"}, "does not fit --date-order mdy"),
+        ("14/03/26", date, {}, "four digits"),
+        ("31/02/2026", date, {}, "Invalid RFC3339"),
+        ("46082", date, {}, "serial number"),
+        ("2026-03-01 10:00", date, {}, "has a time too"),
+        ("1,50", Decimal, {}, "--decimal-mark comma"),
+        ("1,500", int, {}, "--decimal-mark point"),
+        ("1.000", int, {}, "--decimal-mark comma"),
+        ("1.5", float, {"decimal_mark": "comma"}, "does not fit --decimal-mark comma"),
+        ("1.5", int, {}, "Expected `int`"),
+        ("1.23457E+11", int, {}, "Expected `int`"),
+        ("2", bool, {}, "Expected `bool`"),
+        ("ann", int | str, {}, "as in JSON"),
+        ("", int, {}, "the cell is empty"),
+        ("**********", pydantic.SecretStr | None, {}, "masked"),
+        ("**********", str, {}, "masked"),
+        ('[""**********""]', list[str], {}, "masked"),
+        ('[{""name"": ""ann""}]', list[Account], {}, "Account.digest is missing"),
+    ],
+)
+def test_cell_that_would_need_a_guess_is_refused(text, of, options, error):
+    with pytest.raises(ValueError, match=f"^a: .*{error}"):
+        read(f'a\n"{text}"'.encode(), ("a", of), **options)
+
+
+@pytest.mark.parametrize(
+    ("content", "of", "error"),
+    [
+        (b"name\nann", Account, "Account.digest is missing"),
+        (b"id\n0", Item, "^id: Input should be greater than 0$"),
+        (b"x\n1", Point, "missing.*'y'"),
+        (b"x,y\none,two", Point, "^x: expected int.*y: expected int"),
+        (b'{"a": "1"}', int, "a: Expected `int`"),
+        (b'{"a": null}', str, "the cell is empty"),
+        (b'{"a": "**********"}', str, "masked"),
+        (b'{"a": "1/2/2026"}', date, "--date-order"),
+    ],
+)
+def test_invalid_row_is_refused(content, of, error):
+    with pytest.raises(ValueError, match=error):
+        read(content, ("a", of), suffix="jsonl" if content.startswith(b"{") else "csv")
