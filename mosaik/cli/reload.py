@@ -18,7 +18,7 @@ from mosaik.cli.node.reloads import (
     home_of,
     socket_name,
 )
-from mosaik.cli.options import config_option, json_option
+from mosaik.cli.options import Duration, config_option, json_option
 from mosaik.cli.output import print_paragraphs, print_result
 from mosaik.errors import ConfigError
 
@@ -38,8 +38,7 @@ _STATUSES: Final = {
 @click.option("--data-dir", metavar="DIR", help="The node's --data-dir, if it was given one.")
 @click.option(
     "--timeout",
-    metavar="SECONDS",
-    type=click.FloatRange(0.001, 86_400),
+    type=Duration(0.001, 86_400),
     help="How long to wait for the outcome.  [default: 300]",
 )
 @json_option

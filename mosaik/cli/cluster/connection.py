@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from mosaik._util.logging import get_logger
 from mosaik.cli.config import load_config
-from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
+from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, Duration, config_option
 from mosaik.cli.output import format_error, print_warning
 from mosaik.client.operator import Operator
 from mosaik.client.settings import CLIENT_SETTINGS, Settings, read_settings, select_group
@@ -79,8 +79,7 @@ _OPTIONS: Final = (
     click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP),
     click.option(
         "--timeout",
-        metavar="SECONDS",
-        type=click.FloatRange(0.001, 86_400),
+        type=Duration(0.001, 86_400),
         default=5.0,
         envvar="MOSAIK_CLIENTS__TIMEOUT",
         help="How long to wait for a member or a leader.  [default: 5]",

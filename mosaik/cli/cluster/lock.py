@@ -26,6 +26,7 @@ import click
 from mosaik._system.process_tree import ProcessTree
 from mosaik.cli.cluster.clients import with_client
 from mosaik.cli.cluster.connection import Exit
+from mosaik.cli.options import Duration
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.coordination import Lock, LockLease
@@ -39,14 +40,13 @@ from mosaik.errors import LeaseLost, LockUnavailable
 @click.argument("command", metavar="-- COMMAND [ARG]...", nargs=-1, required=True)
 @click.option(
     "--ttl",
-    metavar="SECONDS",
+    type=Duration(),
     default=10.0,
     help="Time after which a silent holder loses the lock.  [default: 10]",
 )
 @click.option(
     "--wait",
-    metavar="SECONDS",
-    type=click.FloatRange(0),
+    type=Duration(),
     help="Give up if the lock is not free within this time.  [default: no limit]",
 )
 async def lock(

@@ -2,6 +2,7 @@
 
 import click
 
+from mosaik._util.units import Seconds
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import with_operator
 from mosaik.cli.options import json_option
@@ -19,9 +20,10 @@ def _parse_changes(
         if name not in SETTINGS:
             raise click.BadParameter(f"unknown setting {name!r}; {did_you_mean(name, SETTINGS)}")
         try:
-            changes[name] = int(value) if value.isdecimal() else float(value)
-        except ValueError:
-            raise click.BadParameter(f"write {name}=NUMBER, with durations in seconds") from None
+            changes[name] = int(value) if name.startswith("max_") else float(Seconds.parse(value))
+        except ValueError as error:
+            problem = "write a whole number" if name.startswith("max_") else error
+            raise click.BadParameter(f"{name}: {problem}") from None
     return changes
 
 
@@ -34,8 +36,9 @@ def _parse_changes(
 async def reconfigure(operator: Operator, changes: dict[str, float], as_json: bool) -> None:
     """Change timeouts or limits on every member, and print the values in force.
 
-    Durations are in seconds. The change is stored in the log and survives restarts. Leave the nodes'
-    configuration files as they are, because the timeouts there are part of the group id.
+    A duration is in seconds, or has a unit, as in 500ms. The change is stored in the log and survives
+    restarts. Leave the nodes' configuration files as they are, because the timeouts there are part of the
+    group id.
     """
     settings = await operator.reconfigure(**changes)
     table = format_table((name, f"{value:.10g}") for name, value in settings.items())

@@ -10,7 +10,7 @@ import msgspec
 
 from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
-from mosaik.cli.options import json_option
+from mosaik.cli.options import Duration, json_option
 from mosaik.cli.output import (
     format_error,
     format_members,
@@ -38,8 +38,7 @@ _MIB: Final = 1 << 20
 @click.option("--watch", is_flag=True, help="Repeat every second until interrupted.")
 @click.option(
     "--wait",
-    metavar="SECONDS",
-    type=click.FloatRange(0, 86_400),
+    type=Duration(0, 86_400),
     help="Wait until the group is healthy, and fail if it is not by then.",
 )
 @click.option(

@@ -13,7 +13,7 @@ from mosaik.admin.bench.compare import compare_stores
 from mosaik.admin.bench.results import Comparison
 from mosaik.admin.bench.workload import BATCH_ENTRIES, COMMAND_BYTES
 from mosaik.cli.local_classes import CLASS_NAME, search_working_directory
-from mosaik.cli.options import json_option
+from mosaik.cli.options import Duration, json_option
 from mosaik.cli.output import (
     format_count,
     format_table,
@@ -37,10 +37,9 @@ from mosaik.storage.url import StorageURL
 )
 @click.option(
     "--seconds",
-    type=click.FloatRange(0, 600, min_open=True),
+    type=Duration(0.001, 600),
     default=20,
     show_default=True,
-    metavar="N",
     help="How long to measure, for all stores together.",
 )
 @json_option
