@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from mosaik import Machine, Operator, command
-from mosaik.admin.state.where import rows_where
 from mosaik.cli import main
 from mosaik.cli.rows import format_change
+from mosaik.cli.where import rows_where
 from mosaik.client.corrections import CorrectedRow
 from mosaik.machines import Counter
 from tests.client.settings import OVER_TLS

@@ -11,10 +11,11 @@ import msgspec
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.admin.state.attributes import Attributes, unknown_attribute
 from mosaik.admin.state.export.directory import write_directory
+from mosaik.admin.state.export.plain import entry_types, item_type
 from mosaik.admin.state.text import key_matcher
 from mosaik.admin.state.values import NoValue
 from mosaik.errors import ConfigError
-from mosaik.machines.schema.model import Field, FieldPath, Index, Schema, spell
+from mosaik.machines.schema.model import Field, FieldPath, Index, Schema, Type, spell
 from mosaik.machines.schema.renames import renamed_schema
 from mosaik.storage.backup.point import Moment
 
@@ -153,6 +154,17 @@ def indexed_row(state: State, index: str, key: Any) -> tuple[str, Any] | None:
         return None
     source = attributes.label(declared.index.source)
     return next(((source, value) for it, value in state.rows(source, key) if it == key), None)
+
+
+def row_type(state: State, attribute: str) -> tuple[Schema, Type]:
+    """Return the recorded schema, and the type that it declares for the values of an attribute's rows."""
+    attributes = state._attributes  # pyright: ignore[reportPrivateUsage]
+    name = attributes.names().get(attribute, attribute)
+    schema = attributes.classes.schema
+    of = schema.attributes[name].type if name in schema.attributes else ()
+    if name in attributes.rows_of(name).collections:
+        of = entry_types(of)[1] or item_type(of)
+    return schema, of
 
 
 def _describe_types(schema: Schema) -> dict[str, str]:
