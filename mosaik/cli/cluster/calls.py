@@ -32,7 +32,7 @@ from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.pack import Pack
 from mosaik.protocol.calls.importing import ROW_TIMEOUT
-from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.calls import code_name_of, name_of
 from mosaik.state_machine.protocol.internals import internals_of
 
 _json_option: Final = click.option(
@@ -145,13 +145,13 @@ def _row_timeout() -> float:
 
 
 def _by_name(of: Any) -> dict[str, Any]:
-    """Return the classes of a machine's command or query union that a client can submit, by their names."""
+    """Return the classes of a machine's command or query union that a client can submit, by their names.
+
+    A renamed method has two names. If one name stands for two classes, the declared name counts.
+    """
     records = (it for it in union_members(of) if is_record(class_in(it)))
-    return {
-        name_of(class_in(it)): bare_type(it)
-        for it in records
-        if not issubclass(class_in(it), InternalCommand | Pack)
-    }
+    calls = [it for it in records if not issubclass(class_in(it), InternalCommand | Pack)]
+    return {name(class_in(it)): bare_type(it) for name in (code_name_of, name_of) for it in calls}
 
 
 def _find(machine: StateMachine[Any, Any, Any], verb: str, name: str) -> Any:

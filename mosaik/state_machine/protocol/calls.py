@@ -72,6 +72,11 @@ def name_of(cls: Any) -> str:
     return tag if isinstance(tag, str) else str(cls.__name__).lstrip("_")
 
 
+def code_name_of(cls: Any) -> str:
+    """Return the name of the method or class behind a call. After a rename, it differs from `name_of`."""
+    return str(cls.__qualname__).rpartition(".")[2].lstrip("_")
+
+
 def preview(value: object) -> str:
     """Return a short ``repr`` of a value with its secrets hidden, even if it is deep, large or cyclic."""
     brief = reprlib.Repr()
