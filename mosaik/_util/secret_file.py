@@ -11,6 +11,7 @@ import contextlib
 import os
 import stat
 from pathlib import Path
+from shlex import quote
 from typing import Final
 
 import msgspec
@@ -51,6 +52,7 @@ class KeyFile:
         check_path(path, f"the {what} file")
         self._path = Path(path)
         self._name = f"the {what} file {path}"
+        self._argument = quote(str(self._path))
         try:
             with self._path.open("rb") as file:
                 self._access: Final = read_access(file.fileno())
@@ -74,7 +76,7 @@ class KeyFile:
             mode = 640 if self._allowed else 600
             raise ConfigError(
                 f"{self._name} can be read by others (mode {access.mode:04o}); run: chmod {mode} "
-                f"{self._path}, and replace the key if it may have been seen. allow_group_access permits "
+                f"{self._argument}, and replace the key if it may have been seen. allow_group_access permits "
                 "access by the file's group only: mount a Kubernetes secret with defaultMode 0440"
             )
         if access.owner != access.this_user and not (self._allowed and access.is_shared):
@@ -85,7 +87,7 @@ class KeyFile:
         if access.mode & stat.S_IRWXG and not self._allowed:
             raise ConfigError(
                 f"{self._name} can be read by others in its group (mode {access.mode:04o}); "
-                f"run: chmod 600 {self._path}{_HINT}"
+                f"run: chmod 600 {self._argument}{_HINT}"
             )
 
     def require_trusted(self) -> None:
@@ -101,7 +103,7 @@ class KeyFile:
             )
         writable = (
             f"{self._name} has mode {access.mode:04o}, so others can put another key there; "
-            f"run: chmod go-w {self._path}"
+            f"run: chmod go-w {self._argument}"
         )
         if access.mode & stat.S_IWOTH:
             raise ConfigError(writable)

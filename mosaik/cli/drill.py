@@ -19,6 +19,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
+from shlex import quote
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple, cast
 
@@ -30,6 +31,7 @@ from mosaik.admin.fetch import fetch_clusters, is_url
 from mosaik.admin.restore import restore_store
 from mosaik.admin.restore_plan import plan_restore
 from mosaik.cli.config import load_config, load_group, run_setup
+from mosaik.cli.echo import echo
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import cluster_option, config_option, encryption_option, json_option
 from mosaik.cli.output import print_admin_warnings, print_json, print_warning, progress_bar
@@ -116,7 +118,7 @@ def drill(
             )
             if not as_json:
                 label = f"group {name}, cluster {cluster}" if cluster else f"group {name}"
-                click.echo(f"{label}: restored {proof.reached} and started, in {seconds:.1f} s")
+                echo(f"{label}: restored {proof.reached} and started, in {seconds:.1f} s")
     if as_json:
         print_json({"groups": results})
 
@@ -218,7 +220,7 @@ def _require_harmless(machine: type[Any], configured: str | None, named: str | N
     if own and named is None:
         raise ConfigError(
             f"a drill runs {machine.__name__}.{own[0]}(), and cannot know whether that writes to "
-            f"production's files. If the state is only in memory, pass --machine {configured}; "
+            f"production's files. If the state is only in memory, pass --machine {quote(configured or '')}; "
             "otherwise name a function that creates the machine in another location"
         )
 

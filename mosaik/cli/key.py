@@ -9,6 +9,7 @@ import click
 from mosaik._util.secret_file import KeyFile
 from mosaik.cli.cluster.credentials import describe_credential, issue, revoke
 from mosaik.cli.cluster.rotate import rotate
+from mosaik.cli.echo import echo
 from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_fields, print_result
 from mosaik.errors import ConfigError
@@ -75,28 +76,28 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
             raise click.UsageError("an identity has no public key file; omit --public")
         secret = SecretKey.generate()
         write_key_file(path, secret)
-        click.echo(f"{path}: wrote an identity; issue its tickets with --peer {secret.peer.hex()}")
+        echo(f"{path}: wrote an identity; issue its tickets with --peer {secret.peer.hex()}")
         return
     is_shared = kind.startswith("hs")
     if (kind in {_GROUP, _ENCRYPTION} or is_shared) and public is not None:
         raise click.UsageError(f"a {kind} key has no public key; omit --public")
     if kind == _GROUP:
         GroupKey.generate().write_file(path)
-        click.echo(f"{path}: wrote a group key; copy it to every member and keep it secret")
+        echo(f"{path}: wrote a group key; copy it to every member and keep it secret")
         return
     if kind == _ENCRYPTION:
         EncryptionKey.generate().write_file(path)
-        click.echo(f"{path}: wrote an encryption key; keep a copy, and keep it off the data's disk")
+        echo(f"{path}: wrote an encryption key; keep a copy, and keep it off the data's disk")
         return
     signing_key = _KINDS[kind]()
     signing_key.write_file(path)
     advice = (
         "copy it to every member and keep it secret" if is_shared else "keep it with the issuer"
     )
-    click.echo(f"{path}: wrote a ticket signing key ({signing_key.algorithm}); {advice}")
+    echo(f"{path}: wrote a ticket signing key ({signing_key.algorithm}); {advice}")
     if public is not None:
         signing_key.verifying_key().write_file(public)
-        click.echo(f"{public}: wrote the public key; copy it to every member")
+        echo(f"{public}: wrote the public key; copy it to every member")
 
 
 @key.command()

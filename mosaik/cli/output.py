@@ -22,6 +22,7 @@ import msgspec
 from mosaik._system.service_manager import for_stderr
 from mosaik._util.logging import get_logger, printable
 from mosaik._util.urls import MASK, mask_urls_in
+from mosaik.cli.echo import echo, escape_controls
 from mosaik.errors import ConfigError, RemoteTraceback
 
 if TYPE_CHECKING:
@@ -41,12 +42,12 @@ _LINE_INTERVAL: Final = 5.0
 
 def print_json(value: object) -> None:
     """Print a value as indented JSON. It may contain structs."""
-    click.echo(json.dumps(msgspec.to_builtins(value), indent=2))
+    echo(json.dumps(msgspec.to_builtins(value), indent=2))
 
 
 def print_lines(lines: Iterable[str]) -> None:
     """Print lines to standard output."""
-    click.echo("\n".join(lines))
+    echo("\n".join(lines))
 
 
 def print_result(value: object, text: str | Iterable[str], *, as_json: bool) -> None:
@@ -59,7 +60,7 @@ def print_result(value: object, text: str | Iterable[str], *, as_json: bool) -> 
 
 def print_warning(message: str, level: int = logging.WARNING) -> None:
     """Print a message to standard error, with the same prefix as an error."""
-    click.echo(for_stderr(f"mosaik: {message}", level), err=True)
+    echo(for_stderr(f"mosaik: {message}", level), err=True)
 
 
 def print_paragraphs(message: str) -> None:
@@ -103,11 +104,11 @@ def hide_log(name: str) -> Generator[None]:
 def confirm(consequences: Iterable[str], word: str) -> None:
     """Print the consequences of a destructive operation, and require the user to type a word."""
     for line in consequences:
-        click.echo(line, err=True)
-    click.echo(f"Type '{word}' to continue: ", nl=False, err=True)
+        echo(line, err=True)
+    echo(f"Type '{word}' to continue: ", nl=False, err=True)
     reply = sys.stdin.readline()
     if not reply:
-        click.echo(err=True)
+        echo(err=True)
         raise ConfigError(
             "aborted: no confirmation on standard input; pass --yes to skip the prompt"
         )
@@ -150,7 +151,9 @@ def format_error(error: BaseException) -> str:
         if not _is_described(cause, text):
             text += f" ({mask_urls_in(str(cause))})"
         cause = cause.__cause__
-    return "\n".join([" ".join(text.split()), *(format_remote(cause) if cause else ())])
+    # Spaces within a line stay, because they may be part of a path in a suggested command.
+    line = " ".join(filter(None, map(str.strip, text.splitlines())))
+    return "\n".join([line, *(format_remote(cause) if cause else ())])
 
 
 def format_remote(traceback: RemoteTraceback) -> list[str]:
@@ -269,7 +272,7 @@ class ProgressBar:
         self._total = total
         self._unit = unit
         self._bar = bar
-        self._task = bar.add_task(label, total=total) if bar is not None else None
+        self._task = bar.add_task(printable(label), total=total) if bar is not None else None
         self._completed = 0
         self._started_at = self._printed_at = time.monotonic()
 
@@ -277,7 +280,9 @@ class ProgressBar:
         """Advance by the number of units completed since the previous call."""
         self._completed += count
         if self._bar is not None and self._task is not None:
-            self._bar.update(self._task, description=self.label, completed=self._completed)
+            self._bar.update(
+                self._task, description=printable(self.label), completed=self._completed
+            )
         elif (now := time.monotonic()) - self._printed_at >= _LINE_INTERVAL:
             self._printed_at = now
             of_total = "" if self._total is None else f" of {self._total:,}"
@@ -294,9 +299,9 @@ class ProgressBar:
     def print(self, line: str) -> None:
         """Print a line to standard error without garbling the bar."""
         if self._bar is not None:
-            self._bar.console.print(line, highlight=False, markup=False)
+            self._bar.console.print(escape_controls(line), highlight=False, markup=False)
         else:
-            sys.stderr.write(f"{line}\n")
+            echo(line, err=True)
 
 
 @contextmanager

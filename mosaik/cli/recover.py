@@ -5,6 +5,7 @@ from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import Final
 
 import click
@@ -16,6 +17,7 @@ from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes
 from mosaik.admin.force_new.shipped import compare_with_backup
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.repair import RepairResult, repair_stores
+from mosaik.cli.echo import echo
 from mosaik.cli.options import (
     encryption_option,
     group_option,
@@ -122,8 +124,8 @@ def plan(
         print_json(result)
         return
     print_lines([*_plan_table(result), "", *_plan_notes(result), ""])
-    click.echo(f"Wrote {output}. Apply it to each store, starting with the chosen one:")
-    click.echo(f"  mosaik recover apply {output} URL")
+    echo(f"Wrote {output}. Apply it to each store, starting with the chosen one:")
+    echo(f"  mosaik recover apply {quote(str(output))} URL")
 
 
 @recover.command()
@@ -152,13 +154,11 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool)
     if as_json:
         print_json({"url": redacted, "chosen": is_chosen, "already_applied": not changed})
     elif not changed:
-        click.echo(f"{redacted}: the plan was already applied")
+        echo(f"{redacted}: the plan was already applied")
     elif is_chosen:
-        click.echo(
-            f"{redacted}: forced a new cluster with this node as the only voter; start it first"
-        )
+        echo(f"{redacted}: forced a new cluster with this node as the only voter; start it first")
     else:
-        click.echo(f"{redacted}: reset; start this node after the chosen node is leader")
+        echo(f"{redacted}: reset; start this node after the chosen node is leader")
 
 
 @recover.command()

@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from shlex import quote
 from typing import Any, Final
 
 import click
@@ -15,6 +16,7 @@ from mosaik.cli.cluster.importing.commands import CommandBuilder
 from mosaik.cli.cluster.importing.files import format_of
 from mosaik.cli.cluster.importing.run import FileImport
 from mosaik.cli.cluster.values import format_value
+from mosaik.cli.echo import echo
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.encoding.annotations import (
@@ -135,7 +137,7 @@ def _print_result(
     machine: StateMachine[Any, Any, Any], request: Any, result: Any, as_json: bool
 ) -> None:
     of = internals_of(machine).result_type(request)
-    click.echo(format_value(result, of, indent=None if as_json else 2))
+    echo(format_value(result, of, indent=None if as_json else 2))
 
 
 def _row_timeout() -> float:
@@ -161,7 +163,7 @@ def _find(machine: StateMachine[Any, Any, Any], verb: str, name: str) -> Any:
     if name not in calls:
         other_verb, other_calls = by_verb.popitem()
         if name in other_calls:
-            remedy = f"use `mosaik {other_verb} {name}`"
+            remedy = f"use `mosaik {other_verb} {quote(name)}`"
         elif calls:
             remedy = did_you_mean(name, calls)
         else:

@@ -11,6 +11,7 @@ from mosaik._system.syncs import sync_output_directory
 from mosaik._system.users import copy_owner
 from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
+from mosaik.cli.echo import echo
 from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_table, print_result
 from mosaik.client.operator import Operator
@@ -40,7 +41,7 @@ def begin(path: Path, allow_group_access: bool) -> None:
     """
     key = GroupKey.from_file(path, allow_group_access=allow_group_access).successor()
     _rewrite(path, key)
-    click.echo(f"{path}: added the key {key.fingerprint.short}; {_DISTRIBUTE}")
+    echo(f"{path}: added the key {key.fingerprint.short}; {_DISTRIBUTE}")
 
 
 @rotate.command()
@@ -95,7 +96,7 @@ def prune(path: Path, allow_group_access: bool) -> None:
     """Drop the old key from the key file PATH, after `mosaik key rotate finish`."""
     new = GroupKey.from_file(path, allow_group_access=allow_group_access).keys[0]
     _rewrite(path, new)
-    click.echo(f"{path}: holds only the key {new.fingerprint.short}; copy it to every member")
+    echo(f"{path}: holds only the key {new.fingerprint.short}; copy it to every member")
 
 
 @rotate.command()
@@ -114,7 +115,7 @@ def undo(path: Path, allow_group_access: bool) -> None:
     saved.unlink(missing_ok=True)
     key.write_file(saved)
     _rewrite(path, key.keys[1])
-    click.echo(f"{path}: holds only the old key; {_DISTRIBUTE}. {saved} has both keys")
+    echo(f"{path}: holds only the old key; {_DISTRIBUTE}. {saved} has both keys")
 
 
 def _rewrite(path: Path, key: GroupKey) -> None:

@@ -1,6 +1,7 @@
 """``mosaik status``: the health of a group at a glance."""
 
 import asyncio
+import json
 import sys
 import time
 from typing import Final, NoReturn
@@ -10,6 +11,7 @@ import msgspec
 
 from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
+from mosaik.cli.echo import echo
 from mosaik.cli.options import Duration, json_option
 from mosaik.cli.output import (
     format_error,
@@ -132,7 +134,7 @@ async def _watch(operator: Operator, *, as_json: bool) -> NoReturn:
         if isinstance(report, DialError):
             print_warning(format_error(report))
         elif as_json:
-            click.echo(msgspec.json.encode(report))
+            echo(json.dumps(msgspec.to_builtins(report), separators=(",", ":")))
         else:
             print_lines([time.strftime("%H:%M:%S"), *_lines(report), ""])
         await asyncio.sleep(_WATCH_INTERVAL)

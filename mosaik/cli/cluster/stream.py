@@ -5,6 +5,7 @@ import click
 from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_node
 from mosaik.cli.cluster.values import format_value
+from mosaik.cli.echo import echo
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_result, print_warning
 from mosaik.groups import GroupKey
@@ -69,7 +70,7 @@ async def tail(node: Network, key: GroupKey | None, name: str, count: int | None
     consumer = builder.on_gap(_print_gap).build()
     printed = 0
     while printed != count:
-        click.echo(format_value(await consumer.recv()))
+        echo(format_value(await consumer.recv()))
         printed += 1
     return Exit.OK
 

@@ -19,6 +19,7 @@ from mosaik._system.ports import free_ports
 from mosaik._system.processes import start_process
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik._util.given_paths import check_path
+from mosaik.cli.echo import echo
 from mosaik.cli.output import format_table, print_lines
 from mosaik.client.operator import Operator
 from mosaik.client.settings import read_settings
@@ -132,9 +133,9 @@ class _Node:
             how = (
                 f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
             )
-            click.echo(f"{self.name} {how}; starting it again in {_RESTART_DELAY:g} s")
+            echo(f"{self.name} {how}; starting it again in {_RESTART_DELAY:g} s")
             await asyncio.sleep(_RESTART_DELAY)
-            click.echo(f"{self.name} is running again, with pid {(await self.start()).pid}")
+            echo(f"{self.name} is running again, with pid {(await self.start()).pid}")
 
     async def stop(self) -> None:
         if self.process is not None:
@@ -174,11 +175,11 @@ async def _run(directory: Path, count: int, *, etcd: bool) -> None:
             await serving
     finally:
         await asyncio.gather(*(node.stop() for node in nodes))
-    click.echo("stopped the cluster")
+    echo("stopped the cluster")
 
 
 async def _serve(config: Path, nodes: list[_Node]) -> None:
-    click.echo(f"starting the nodes in {config.parent}")
+    echo(f"starting the nodes in {config.parent}")
     for node in nodes:
         await node.start()
     async with Operator(**read_settings(Config.load(config, environ={}))) as operator:

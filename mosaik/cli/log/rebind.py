@@ -10,6 +10,7 @@ from mosaik._system.fs import exists, is_dir
 from mosaik.admin.node_store import with_credentials
 from mosaik.admin.rebind import RebindResult, rebind_store, set_validators
 from mosaik.cli.config import load_config, load_group, load_key, node_store
+from mosaik.cli.echo import echo
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import (
     GROUP_ACCESS_HELP,
@@ -141,10 +142,10 @@ def _print_result(result: RebindResult, as_json: bool) -> None:
             }
         )
     elif old_group == new_group:
-        click.echo(f"group {short(new_group)}: the log already has these parameters")
+        echo(f"group {short(new_group)}: the log already has these parameters")
     else:
-        click.echo(f"group {short(old_group)} is now {short(new_group)}")
+        echo(f"group {short(old_group)} is now {short(new_group)}")
         for name, (old, new) in result.changes.items():
             # The output may end up in a deployment's log, and rights follow from these hashes.
             end = SHORT_LENGTH if name == "key" or name.startswith("ticket.") else None
-            click.echo(f"  {name}: {'not set' if old is None else old[:end]} -> {new[:end]}")
+            echo(f"  {name}: {'not set' if old is None else old[:end]} -> {new[:end]}")

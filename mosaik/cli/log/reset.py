@@ -7,6 +7,7 @@ import click
 
 from mosaik.admin.inspect import StoredLogReport
 from mosaik.admin.reset import ResetPlan, apply_reset, plan_reset
+from mosaik.cli.echo import echo
 from mosaik.cli.options import (
     data_dir_option,
     encryption_option,
@@ -53,7 +54,7 @@ def reset(
         # Report the logs that were discarded even if a later one fails.
         _print_result(plan.redacted_url, store_ids, as_json)
     if not store_ids and not as_json:
-        click.echo(f"{plan.redacted_url}: the store holds no logs")
+        echo(f"{plan.redacted_url}: the store holds no logs")
 
 
 def _consequences(plan: ResetPlan) -> Iterator[str]:
@@ -83,4 +84,4 @@ def _print_result(url: str, store_ids: dict[str, str | None], as_json: bool) -> 
         return
     for group, store_id in store_ids.items():
         detail = f"new store id {store_id}" if store_id else "the node may start with an empty log"
-        click.echo(f"group {group[:10]}: reset; {detail}")
+        echo(f"group {group[:10]}: reset; {detail}")

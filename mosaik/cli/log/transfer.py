@@ -18,6 +18,7 @@ from mosaik.admin.restore import (
 )
 from mosaik.admin.restore_plan import RestorePlan, plan_restore
 from mosaik.admin.rewind import RewindReport
+from mosaik.cli.echo import echo
 from mosaik.cli.options import (
     cluster_option,
     configured_store_url,
@@ -98,13 +99,13 @@ def copy(
             }
         )
         return
-    click.echo(
+    echo(
         f"{result.source} -> {result.target}: copied and verified {sum(entries.values()):,} entries in "
         f"{format_count(len(entries), 'log')}"
     )
     if result.snapshots:
-        click.echo(f"The copy needs the snapshots in {result.snapshots}.")
-    click.echo(
+        echo(f"The copy needs the snapshots in {result.snapshots}.")
+    echo(
         "Both stores are the same replica. Run only one of them, and remove the other "
         "with `mosaik storage delete`."
     )
@@ -174,7 +175,7 @@ def backup(
         print_json({"file": str(path), "bytes": size, "entries": total, "snapshots": included})
     else:
         also = f" and {format_count(included, 'snapshot')}" if included else ""
-        click.echo(
+        echo(
             f"{path}: {total:,} entries{also} in {format_count(len(logs), 'log')}, {format_size(size)}"
         )
 
@@ -290,7 +291,7 @@ def restore(
         original_peer = plan.contents.header.peer
         reports = [each.report for each in plan.rewinds]
         for report in reports:
-            click.echo("\n".join(_rewind_lines(report)), err=True)
+            echo("\n".join(_rewind_lines(report)), err=True)
         planned: dict[str, object] = {"points": points_as_json(plan.points)}
         if not plan.is_end_verified:
             planned["end_verified"] = False

@@ -11,6 +11,7 @@ from typing import Final
 
 from mosaik._system.console import is_broken_pipe
 from mosaik._system.service_manager import with_priority
+from mosaik.cli.echo import escape_controls
 
 #: Seconds that a stopping node waits for its last lines to be written.
 _FLUSH_TIMEOUT: Final = 2.0
@@ -109,7 +110,7 @@ class BackgroundHandler(logging.Handler):
             self._dropped = 0
 
     def _encode(self, record: logging.LogRecord) -> bytes:
-        text = self.format(record)
+        text = escape_controls(self.format(record))  # Only mosaik's own loggers have done that.
         if self._is_journal:
             text = with_priority(text, record.levelno)
         return text.encode(errors="backslashreplace") + b"\n"

@@ -10,6 +10,7 @@ import click
 
 from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, connection_options, with_operator
+from mosaik.cli.echo import echo
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_error, print_result, print_warning
@@ -54,7 +55,7 @@ def dump(machine: str) -> None:
     for those of a secret type such as SecretStr.
     """
     with _input_errors():
-        click.echo(format_file(describe_machine(_load(machine))))
+        echo(format_file(describe_machine(_load(machine))))
 
 
 @schema.command()

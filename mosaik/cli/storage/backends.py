@@ -2,6 +2,7 @@
 
 import click
 
+from mosaik.cli.echo import echo
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_json, print_lines
 from mosaik.storage import list_backends
@@ -38,7 +39,7 @@ def list_(as_json: bool) -> None:
     print_lines(format_table(rows))
     for backend in backends:
         if backend.problem:
-            click.echo(f"{backend.scheme}: {backend.problem}")
+            echo(f"{backend.scheme}: {backend.problem}")
     if any(backend.assumed for backend in backends):
-        click.echo("Capabilities are assumed for a durable class that does not set `capabilities`.")
-    click.echo("Backends declare their capabilities. `mosaik storage check SCHEME` tests them.")
+        echo("Capabilities are assumed for a durable class that does not set `capabilities`.")
+    echo("Backends declare their capabilities. `mosaik storage check SCHEME` tests them.")

@@ -14,6 +14,7 @@ import click
 import msgspec
 
 from mosaik._util.validation import did_you_mean
+from mosaik.cli.echo import echo
 from mosaik.cli.local_classes import CLASS_NAME, search_working_directory
 from mosaik.cli.options import json_option
 from mosaik.cli.output import hide_log, print_lines, progress_bar
@@ -159,7 +160,7 @@ def check(
             "not_run": card.not_run,
             "passed": card.passed,
         }
-        click.echo(json.dumps(msgspec.to_builtins(card) | summary, indent=2, default=str))
+        echo(json.dumps(msgspec.to_builtins(card) | summary, indent=2, default=str))
     else:
         print_lines(_lines(card))
     if not card.passed:

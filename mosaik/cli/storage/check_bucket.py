@@ -13,6 +13,7 @@ import click
 import msgspec
 
 from mosaik._util.loops import run_together
+from mosaik.cli.echo import echo
 from mosaik.cli.output import print_lines, progress_bar
 from mosaik.errors import StorageError
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
@@ -124,7 +125,7 @@ def check_bucket(url: str, *, as_json: bool) -> None:
             "verdicts": {"functional": verdict, "durable": _DURABLE},
             "passed": passed,
         }
-        click.echo(json.dumps(card, indent=2))
+        echo(json.dumps(card, indent=2))
     else:
         print_lines(_lines(public_url, verdict, results))
     if not passed:

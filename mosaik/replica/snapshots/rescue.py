@@ -15,6 +15,7 @@ only the snapshot, which `Inventory` deletes if the log turns out to hold them.
 
 from contextlib import aclosing, closing, nullcontext
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 from msgspec.structs import replace
@@ -100,7 +101,7 @@ async def rescue_state(
             await write_backup(path, encrypted)
     except Exception as error:  # noqa: BLE001 - as above
         return f"{saved}. No backup was made of it: {error}"
-    return f"{saved}. If no store is usable, `mosaik log restore --new-cluster` takes {path}"
+    return f"{saved}. If no store is usable, `mosaik log restore --new-cluster` takes {quote(str(path))}"
 
 
 async def save_as_precaution(

@@ -44,6 +44,7 @@ import os
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
+from shlex import quote
 
 import msgspec
 
@@ -181,7 +182,7 @@ def _remedy_for_empty_store(path: Path) -> str:
         ", or put a backup there with `mosaik log restore`, without --data-dir and without the node's "
         "configuration. Or, if "
         f"the group still works without this node, remove {path} and run `mosaik log "
-        f"reset --data-dir {path.parent}`: the node then starts empty, as a new replica"
+        f"reset --data-dir {quote(str(path.parent))}`: the node then starts empty, as a new replica"
     )
 
 

@@ -11,6 +11,7 @@ The failure messages are written to the log, so they name functions and commands
 
 from collections import Counter
 from collections.abc import Iterator
+from shlex import quote
 
 import msgspec
 
@@ -50,12 +51,12 @@ def describe_failures(rows: Rows) -> Iterator[str]:
     for name, count in sorted(Counter(task.name for task in blocking if task.has_failed).items()):
         yield (
             f"failed tasks of {name} ({count:,}) keep their arguments and errors; run `mosaik task "
-            f"retry --function {name}`, or `mosaik task cancel --function {name} --failed`"
+            f"retry --function {quote(name)}`, or `mosaik task cancel --function {quote(name)} --failed`"
         )
     for name in sorted({task.name for task in blocking if not task.has_failed}):
         yield (
             f"tasks of {name} keep a command that is not applied yet; remove the cause that "
-            f"`mosaik task list --function {name}` shows, and let them end"
+            f"`mosaik task list --function {quote(name)}` shows, and let them end"
         )
     for name in sorted({task.name for task in store.running() if task.phase is Phase.CANCELLING}):
         yield (
