@@ -10,6 +10,7 @@ On Windows, the access control list may name only the user, the system and the a
 import contextlib
 import os
 import stat
+from codecs import BOM_UTF16
 from pathlib import Path
 from shlex import quote
 from typing import Final
@@ -20,6 +21,7 @@ from mosaik._system.files import open_file
 from mosaik._system.permissions import ListedAccess, ModeAccess, read_access
 from mosaik._system.syncs import sync_output_directory, write_synced
 from mosaik._util.given_paths import check_path, refuse_secret
+from mosaik._util.text_files import decode_text, iter_text
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
@@ -37,11 +39,12 @@ _HINT: Final = (
 class KeyFile:
     """The content and permissions of a key file, read through one descriptor so that they match.
 
-    The constructor and the checks raise `ConfigError`.
+    `content` is the file's text in UTF-8, however it was saved. The constructor and the checks raise
+    `ConfigError`.
 
     Args:
         what: The kind of key, for error messages, such as `"group key"`.
-        limit: The maximum size in bytes.
+        limit: The maximum size of `content` in bytes.
         allow_group_access: Whether the file's group is trusted. None takes the value from
             ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``, and is False if that is not set.
     """
@@ -53,15 +56,22 @@ class KeyFile:
         self._path = Path(path)
         self._name = f"the {what} file {path}"
         self._argument = quote(str(self._path))
+        most = 2 * limit + len(BOM_UTF16)
         try:
             with self._path.open("rb") as file:
                 self._access: Final = read_access(file.fileno())
-                self.content: Final = file.read(limit + 1)
+                saved = file.read(most + 1)
         except (OSError, ValueError) as error:  # ValueError: a null byte in the path
             # A program may have joined the key to a directory.
             refuse_secret(self._path.name, f"the {what} file", base=self._path.parent)
             reason = getattr(error, "strerror", None) or error
             raise ConfigError(f"{self._name} cannot be read: {reason}") from None
+        try:
+            self.content: Final = (
+                saved if len(saved) > most else decode_text(saved, self._name).encode()
+            )
+        except ConfigError as error:
+            raise ConfigError(f"{error}. A binary form, such as DER, is not read") from None
         if len(self.content) > limit:
             raise ConfigError(f"{self._name} is longer than {limit} bytes")
         self._allowed = _from_environment() if allow_group_access is None else allow_group_access
@@ -151,7 +161,8 @@ def holds_credential(path: str | Path) -> bool | None:
     with contextlib.suppress(OSError, ValueError):
         if os.path.isfile(path):
             with open(path, "rb") as file:
-                return file.read(_MAX_PEEK).lstrip().startswith(CREDENTIAL_PREFIX.encode())
+                start = "".join(iter_text([file.read(_MAX_PEEK)], errors="replace"))
+            return start.lstrip().startswith(CREDENTIAL_PREFIX)
     return None
 
 

@@ -20,4 +20,4 @@ def escape_controls(text: str) -> str:
 
 def echo(text: str = "", *, err: bool = False, nl: bool = True) -> None:
     """Print like `click.echo`, but with `escape_controls`. A pipe gets that too, as it may feed a pager."""
-    click.echo(escape_controls(text), err=err, nl=nl)
+    click.echo(escape_controls(text), err=err, nl=nl)  # noqa: TID251

@@ -13,7 +13,13 @@ import click
 from mosaik._system.files import open_file
 from mosaik._util.given_paths import check_path
 from mosaik.admin.force_new.apply import apply_plan, identify_store
-from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes, plan_to_bytes
+from mosaik.admin.force_new.plan import (
+    MAX_PLAN,
+    RecoveryPlan,
+    make_plan,
+    plan_from_bytes,
+    plan_to_bytes,
+)
 from mosaik.admin.force_new.shipped import compare_with_backup
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.repair import RepairResult, repair_stores
@@ -144,7 +150,8 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool)
 
     The new cluster runs no task of a Machine until `mosaik task release`.
     """
-    recovery = plan_from_bytes(file.read_bytes())
+    with file.open("rb") as opened:
+        recovery = plan_from_bytes(opened.read(MAX_PLAN + 1))
     redacted = StorageURL.parse(url).text()
     is_chosen = recovery.is_chosen(identify_store(recovery, url))
     if not yes:

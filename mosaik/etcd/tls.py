@@ -136,6 +136,6 @@ def _load_context(settings: EtcdSection) -> ssl.SSLContext | None:
     except OSError as error:
         remedy = "check the paths and permissions"
         if isinstance(error, ssl.SSLError):
-            remedy = "use PEM files, and the certificate's own key without a passphrase"
+            remedy = "use PEM files in UTF-8, and the certificate's own key without a passphrase"
         raise ConfigError(f"[etcd] {files} cannot be loaded: {error}; {remedy}") from error
     return context

@@ -21,6 +21,7 @@ from mosaik._system.syncs import sync_output_directory, write_synced
 from mosaik._util.given_paths import check_path
 from mosaik._util.logging import get_logger
 from mosaik._util.secret_file import read_secret_file
+from mosaik._util.text_files import decode_text
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
@@ -163,8 +164,8 @@ def _load_or_create_key(path: Path, allow_group_access: bool | None) -> SecretKe
 def _holds_key(path: Path, secret: SecretKey) -> bool:
     try:
         with path.open("rb") as file:
-            return bytes.fromhex(file.read(_MAX_FILE).decode("ascii")) == secret.reveal()
-    except FileNotFoundError, ValueError:
+            return bytes.fromhex(decode_text(file.read(_MAX_FILE), path)) == secret.reveal()
+    except FileNotFoundError, ValueError, ConfigError:
         return False
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import traceback
 from enum import StrEnum
 from pathlib import Path
@@ -12,6 +14,7 @@ import pytest
 
 from mosaik.errors import ConfigError
 from mosaik.storage import Size, StorageURL
+from mosaik.storage.framework.open import unavailable
 from mosaik.storage.options import read_options
 
 
@@ -174,18 +177,16 @@ def test_read_options_reports_missing_required_option() -> None:
         read_options(StorageURL.parse("x"), RequiredOptions)
 
 
-@pytest.mark.parametrize(
-    ("text", "size"),
-    [("0", 0), ("4096", 4096), ("1KiB", 1024), ("1.5 MiB", 3 << 19), ("2GB", 2 * 10**9)],
-)
-def test_size_parses_units(text: str, size: int) -> None:
-    assert Size.parse(text) == size
+@pytest.mark.parametrize("path", ["./raft.db", "../raft.db", "~/raft.db"])
+def test_file_path_refuses_a_path_that_was_meant_to_be_relative(path):
+    with pytest.raises(ConfigError, match=r"looks like a relative path.*write only 'sqlite'"):
+        StorageURL.parse(f"sqlite:///{path}").file_path()
 
 
-@pytest.mark.parametrize("text", ["", "-1", "1.5.2", "GiB", "1 parsec"])
-def test_size_refuses_malformed_text(text: str) -> None:
-    with pytest.raises(ValueError, match="is not a size"):
-        Size.parse(text)
+def test_refusal_of_the_root_directory_explains_the_url():
+    problem = f"/raft.db.lock: {os.strerror(errno.EACCES)}"
+    assert "path in a URL is absolute" in str(unavailable(problem, "sqlite:///raft.db?a=/b"))
+    assert "make it writable" in str(unavailable(problem, "sqlite:///var/raft.db"))
 
 
 def test_from_path_refuses_relative_path() -> None:

@@ -33,6 +33,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from mosaik._util.text_files import decode_text
 from mosaik.admin.force_new.survey import (
     FENCED,
     Hex,
@@ -108,9 +109,9 @@ def plan_to_bytes(plan: RecoveryPlan) -> bytes:
 def plan_from_bytes(text: bytes) -> RecoveryPlan:
     """Decode the content of a plan file."""
     if len(text) > MAX_PLAN:
-        raise ConfigError(f"the plan has {len(text)} bytes; the limit is {MAX_PLAN}")
+        raise ConfigError(f"the plan is too long; the limit is {MAX_PLAN} bytes")
     try:
-        plan = msgspec.json.decode(text, type=RecoveryPlan)
+        plan = msgspec.json.decode(decode_text(text, "the plan"), type=RecoveryPlan)
     except msgspec.MsgspecError as error:
         raise ConfigError(f"this is not a plan from `mosaik recover plan`: {error}") from error
     if plan.version != _VERSION:

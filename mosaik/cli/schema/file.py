@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik._util.text_files import decode_text
 from mosaik.cli.schema.defaults import describe_defaults
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.base import runner_of
@@ -122,8 +123,7 @@ def read_file(path: Path) -> SchemaFile:
             f"{path} is no schema file: it has more than {MAX_FILE_BYTES >> 20} MiB. {_REMEDY}"
         )
     try:
-        # This detects UTF-16, which is what `>` writes in Windows PowerShell.
-        parsed = json.loads(data)
+        parsed = json.loads(decode_text(data, path))
         number = msgspec.convert(parsed, _Format).mosaik_schema
         if number != FORMAT:
             raise ConfigError(

@@ -18,7 +18,7 @@ import attrs
 import pydantic
 import pytest
 
-from mosaik import Machine, PeerId, Rejected, command, query
+from mosaik import Credential, Machine, PeerId, Rejected, command, query
 from mosaik.cli import main
 from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
@@ -67,6 +67,10 @@ class Shop(Machine, name="shop"):
             raise Rejected("sold out")
         self.orders.append(order)
         return price * order.count
+
+    @command(name="refuse")
+    def decline(self, reason: str) -> None:
+        raise Rejected(reason)
 
     @query
     def weigh(self, parcel: Parcel) -> tuple[Parcel, float]:
@@ -129,6 +133,14 @@ async def test_execute_of_a_failing_command_says_that_it_had_no_effect(run: Run)
     assert ", in buy\n" in printed
     assert "had no effect: InvalidOperation" in printed
     assert json.loads(await run("query", "history")) == []
+
+
+async def test_renamed_command_has_both_names_and_its_error_is_escaped(run: Run) -> None:
+    for name in "refuse", "decline":
+        printed = await run("execute", name, json.dumps({"reason": "a\x1b]0;b\x07\x9b"}), status=1)
+        assert r"a\x1b]0;b\x07\x9b" in printed
+    await run("key", "issue", "web", "--role=write", "--output=web.key", "--allow=decline,grid")
+    assert Credential.from_file("web.key").allow == ("grid", "refuse")
 
 
 async def test_execute_with_the_same_idempotency_key_applies_once(run: Run) -> None:
