@@ -71,7 +71,9 @@ class KeyFile:
                 saved if len(saved) > most else decode_text(saved, self._name).encode()
             )
         except ConfigError as error:
-            raise ConfigError(f"{error}. A binary form, such as DER, is not read") from None
+            raise ConfigError(
+                f"{error}. Restore a corrupt file from a copy, and convert DER to PEM"
+            ) from None
         if len(self.content) > limit:
             raise ConfigError(f"{self._name} is longer than {limit} bytes")
         self._allowed = _from_environment() if allow_group_access is None else allow_group_access

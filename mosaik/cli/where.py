@@ -7,7 +7,7 @@ command has no application code, so the types come from the schema that the log 
 import json
 import re
 from ast import literal_eval
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -18,7 +18,7 @@ from uuid import UUID
 
 from mosaik._util.text import format_some
 from mosaik._util.validation import did_you_mean
-from mosaik.admin.state.export.plain import COLLECTIONS, Plain, entry_types, item_type
+from mosaik.admin.state.export.plain import Plain, entry_types, item_type
 from mosaik.admin.state.text import key_text, to_json
 from mosaik.admin.state.values import EnumMember, NoValue, Record
 from mosaik.cli.cluster.importing.cells import CellReader
@@ -140,7 +140,7 @@ class _Wanted:
             self._json = json.loads(text)
         #: The table prints a text in quotes.
         self._bare: str = self._json if isinstance(self._json, str) else text
-        self._as = cache(self._convert)
+        self._as: Callable[[type], Any] = cache(self._convert)
         self._is_member_name = any(self._bare in self._members(each) for each in of)
         #: For each time that was compared, whether it had a zone.
         self._zones: set[bool] = set()
@@ -178,7 +178,7 @@ class _Wanted:
             if cls in (float, Decimal) and "nan" in f"{value}{wanted!s}".lower():
                 return str(value) == str(wanted)  # A NaN equals nothing, and may raise.
             return bool(value == wanted)
-        if issubclass(cls, (Record, dict, *COLLECTIONS)) and isinstance(self._json, dict | list):
+        if isinstance(self._json, dict | list):
             with suppress(RecursionError):  # It contains itself.
                 return bool(self._plain.json(value, self._of) == self._json)
         return False

@@ -109,7 +109,7 @@ def test_invalid_arguments_are_explained(
     assert "64 hex digits" in run_cli(capsys, *issue, "invalid", status=2)
     assert "90s, 15m, 6h or 30d" in run_cli(capsys, *issue, PEER, "--expires-in", "soon", status=2)
     assert "NAME=VALUE" in run_cli(capsys, *issue, PEER, "--claim", "x", status=2)
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"no.\xff")))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO("no.é".encode())))
     assert "cannot parse the ticket" in run_cli(capsys, "ticket", "inspect", "-", status=1)
     assert "is a file; pass the token itself" in run_cli(
         capsys, "ticket", "inspect", path, status=1

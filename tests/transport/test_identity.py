@@ -79,7 +79,8 @@ def test_key_owned_by_another_user_is_refused(
 def test_corrupt_key_is_refused_and_left_unchanged(tmp_path: Path, content: bytes) -> None:
     Identity.in_directory(tmp_path).close()
     (tmp_path / "key").write_bytes(content)
-    with pytest.raises(ConfigError, match="64 hexadecimal digits"):
+    reason = "64 hexadecimal digits" if content.isascii() else "not UTF-8"
+    with pytest.raises(ConfigError, match=f"{reason}.*from a copy"):
         Identity.in_directory(tmp_path)
     assert (tmp_path / "key").read_bytes() == content
 

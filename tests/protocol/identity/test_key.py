@@ -123,7 +123,7 @@ def test_from_file_refuses_shared_or_malformed_file(tmp_path: Path) -> None:
         path.write_text(text)
         with pytest.raises(ConfigError, match=f"{path} does not hold 64 hex"):
             GroupKey.from_file(path)
-    path.write_bytes(os.urandom(5000))
+    path.write_text("a" * 5000)
     with pytest.raises(ConfigError, match="longer"):
         GroupKey.from_file(path)
     with pytest.raises(ConfigError, match="cannot be read"):
