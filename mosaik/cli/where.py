@@ -138,6 +138,7 @@ class _Wanted:
         self._json: Any = _UNREADABLE
         with suppress(ValueError, RecursionError):
             self._json = json.loads(text)
+        self._is_nested = type(self._json) in (dict, list)
         #: The table prints a text in quotes.
         self._bare: str = self._json if isinstance(self._json, str) else text
         self._as: Callable[[type], Any] = cache(self._convert)
@@ -178,7 +179,7 @@ class _Wanted:
             if cls in (float, Decimal) and "nan" in f"{value}{wanted!s}".lower():
                 return str(value) == str(wanted)  # A NaN equals nothing, and may raise.
             return bool(value == wanted)
-        if isinstance(self._json, dict | list):
+        if self._is_nested:
             with suppress(RecursionError):  # It contains itself.
                 return bool(self._plain.json(value, self._of) == self._json)
         return False
@@ -206,7 +207,7 @@ class _Wanted:
         if isinstance(of, str):
             return self._scalar_refusal(of)
         if isinstance(of, Container) or self._plain.records((of,)):
-            return "" if isinstance(self._json, dict | list) else "an array or object in JSON"
+            return "" if self._is_nested else "an array or object in JSON"
         members = self._members(of)
         if not members or any(map(self.matches, members.values())):
             return ""
