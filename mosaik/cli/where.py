@@ -23,6 +23,7 @@ from mosaik.admin.state.text import key_text, to_json
 from mosaik.admin.state.values import EnumMember, NoValue, Record
 from mosaik.cli.cluster.importing.cells import CellReader
 from mosaik.encoding.masking import Masked
+from mosaik.encoding.tabular import unescape_formula
 from mosaik.errors import ConfigError
 from mosaik.machines.schema.model import (
     ANY,
@@ -193,7 +194,7 @@ class _Wanted:
             return _UNREADABLE  # 0x00 is Base64 too.
         cell = self.text if cls in (bool, int, float, str) else self._bare
         try:
-            return CellReader(cls, is_optional=False, is_text=True).read(cell)
+            return CellReader(cls, is_optional=False, is_text=True).read(unescape_formula(cell))
         except ValueError, RecursionError:
             return _UNREADABLE
 
