@@ -10,7 +10,9 @@ On Windows, the access control list may name only the user, the system and the a
 import contextlib
 import os
 import stat
+from codecs import BOM_UTF16
 from pathlib import Path
+from shlex import quote
 from typing import Final
 
 import msgspec
@@ -19,6 +21,7 @@ from mosaik._system.files import open_file
 from mosaik._system.permissions import ListedAccess, ModeAccess, read_access
 from mosaik._system.syncs import sync_output_directory, write_synced
 from mosaik._util.given_paths import check_path, refuse_secret
+from mosaik._util.text_files import decode_text, iter_text
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
@@ -36,11 +39,12 @@ _HINT: Final = (
 class KeyFile:
     """The content and permissions of a key file, read through one descriptor so that they match.
 
-    The constructor and the checks raise `ConfigError`.
+    `content` is the file's text in UTF-8, however it was saved. The constructor and the checks raise
+    `ConfigError`.
 
     Args:
         what: The kind of key, for error messages, such as `"group key"`.
-        limit: The maximum size in bytes.
+        limit: The maximum size of `content` in bytes.
         allow_group_access: Whether the file's group is trusted. None takes the value from
             ``MOSAIK_NETWORK__ALLOW_GROUP_ACCESS``, and is False if that is not set.
     """
@@ -51,15 +55,25 @@ class KeyFile:
         check_path(path, f"the {what} file")
         self._path = Path(path)
         self._name = f"the {what} file {path}"
+        self._argument = quote(str(self._path))
+        most = 2 * limit + len(BOM_UTF16)
         try:
             with self._path.open("rb") as file:
                 self._access: Final = read_access(file.fileno())
-                self.content: Final = file.read(limit + 1)
+                saved = file.read(most + 1)
         except (OSError, ValueError) as error:  # ValueError: a null byte in the path
             # A program may have joined the key to a directory.
             refuse_secret(self._path.name, f"the {what} file", base=self._path.parent)
             reason = getattr(error, "strerror", None) or error
             raise ConfigError(f"{self._name} cannot be read: {reason}") from None
+        try:
+            self.content: Final = (
+                saved if len(saved) > most else decode_text(saved, self._name).encode()
+            )
+        except ConfigError as error:
+            raise ConfigError(
+                f"{error}. Restore a corrupt file from a copy, and convert DER to PEM"
+            ) from None
         if len(self.content) > limit:
             raise ConfigError(f"{self._name} is longer than {limit} bytes")
         self._allowed = _from_environment() if allow_group_access is None else allow_group_access
@@ -74,7 +88,7 @@ class KeyFile:
             mode = 640 if self._allowed else 600
             raise ConfigError(
                 f"{self._name} can be read by others (mode {access.mode:04o}); run: chmod {mode} "
-                f"{self._path}, and replace the key if it may have been seen. allow_group_access permits "
+                f"{self._argument}, and replace the key if it may have been seen. allow_group_access permits "
                 "access by the file's group only: mount a Kubernetes secret with defaultMode 0440"
             )
         if access.owner != access.this_user and not (self._allowed and access.is_shared):
@@ -85,7 +99,7 @@ class KeyFile:
         if access.mode & stat.S_IRWXG and not self._allowed:
             raise ConfigError(
                 f"{self._name} can be read by others in its group (mode {access.mode:04o}); "
-                f"run: chmod 600 {self._path}{_HINT}"
+                f"run: chmod 600 {self._argument}{_HINT}"
             )
 
     def require_trusted(self) -> None:
@@ -101,7 +115,7 @@ class KeyFile:
             )
         writable = (
             f"{self._name} has mode {access.mode:04o}, so others can put another key there; "
-            f"run: chmod go-w {self._path}"
+            f"run: chmod go-w {self._argument}"
         )
         if access.mode & stat.S_IWOTH:
             raise ConfigError(writable)
@@ -149,7 +163,8 @@ def holds_credential(path: str | Path) -> bool | None:
     with contextlib.suppress(OSError, ValueError):
         if os.path.isfile(path):
             with open(path, "rb") as file:
-                return file.read(_MAX_PEEK).lstrip().startswith(CREDENTIAL_PREFIX.encode())
+                start = "".join(iter_text([file.read(_MAX_PEEK)], errors="replace"))
+            return start.lstrip().startswith(CREDENTIAL_PREFIX)
     return None
 
 

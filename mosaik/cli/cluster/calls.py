@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from shlex import quote
 from typing import Any, Final
 
 import click
@@ -13,6 +14,7 @@ from mosaik.cli.cluster.clients import with_machine
 from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.cluster.importing.options import refuse_row_options, row_options
 from mosaik.cli.cluster.values import format_value
+from mosaik.cli.echo import echo
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.encoding.annotations import (
@@ -30,7 +32,7 @@ from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.idempotency_key import IdempotencyKey
 from mosaik.primitives.pack import Pack
 from mosaik.protocol.calls.importing import ROW_TIMEOUT
-from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.calls import code_name_of, name_of
 from mosaik.state_machine.protocol.internals import internals_of
 
 _json_option: Final = click.option(
@@ -123,7 +125,7 @@ def _print_result(
     machine: StateMachine[Any, Any, Any], request: Any, result: Any, as_json: bool
 ) -> None:
     of = internals_of(machine).result_type(request)
-    click.echo(format_value(result, of, indent=None if as_json else 2))
+    echo(format_value(result, of, indent=None if as_json else 2))
 
 
 def _row_timeout() -> float:
@@ -133,13 +135,13 @@ def _row_timeout() -> float:
 
 
 def _by_name(of: Any) -> dict[str, Any]:
-    """Return the classes of a machine's command or query union that a client can submit, by their names."""
+    """Return the classes of a machine's command or query union that a client can submit, by their names.
+
+    A renamed method has two names. If one name stands for two classes, the declared name counts.
+    """
     records = (it for it in union_members(of) if is_record(class_in(it)))
-    return {
-        name_of(class_in(it)): bare_type(it)
-        for it in records
-        if not issubclass(class_in(it), InternalCommand | Pack)
-    }
+    calls = [it for it in records if not issubclass(class_in(it), InternalCommand | Pack)]
+    return {name(class_in(it)): bare_type(it) for name in (code_name_of, name_of) for it in calls}
 
 
 def _find(machine: StateMachine[Any, Any, Any], verb: str, name: str) -> Any:
@@ -149,7 +151,7 @@ def _find(machine: StateMachine[Any, Any, Any], verb: str, name: str) -> Any:
     if name not in calls:
         other_verb, other_calls = by_verb.popitem()
         if name in other_calls:
-            remedy = f"use `mosaik {other_verb} {name}`"
+            remedy = f"use `mosaik {other_verb} {quote(name)}`"
         elif calls:
             remedy = did_you_mean(name, calls)
         else:

@@ -12,8 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import click
-
 from mosaik._util.logging import printable
 from mosaik._util.read_ahead import read_ahead
 from mosaik.cli.cluster.connection import Exit, status_of
@@ -21,6 +19,7 @@ from mosaik.cli.cluster.importing.commands import ColumnError, CommandBuilder
 from mosaik.cli.cluster.importing.dialect import Dialect
 from mosaik.cli.cluster.importing.files import format_of
 from mosaik.cli.cluster.importing.files.base import RowFile, UnreadableFile
+from mosaik.cli.echo import echo
 from mosaik.cli.output import ProgressBar, format_count, print_warning, progress_bar
 from mosaik.client import Client
 from mosaik.errors import ERROR_RESULTS, ConfigError, ImportStopped, Rejected
@@ -225,7 +224,7 @@ class _FileImport:
             if left_out := [f"{count:,} {what}" for what, count in counts.items() if count]:
                 text = ", ".join([text, *left_out[:-1], f"and {left_out[-1]}"])
             skipped = [format_count(count, what) for what, count in self._file.skipped.items()]
-            click.echo(f"{text}; skipped {', '.join(skipped)}" if skipped else text)
+            echo(f"{text}; skipped {', '.join(skipped)}" if skipped else text)
         return Exit.FAILED if self._invalid or self._rejected else Exit.OK
 
     def _print_stop(self, stop: ImportStopped) -> None:
@@ -273,7 +272,7 @@ class _FileImport:
             "failed": [fields(at) | {"error": _text_of(it)} for at, it in outcome.failed.items()],
             "in_doubt": [*map(fields, outcome.in_doubt)],
         }
-        click.echo(json.dumps(report))
+        echo(json.dumps(report))
 
 
 def _text_of(error: BaseException) -> str:
