@@ -41,14 +41,12 @@ DELAY = 0.001
 def main(arguments: Sequence[str]) -> int:
     """Run the benchmarks and print their tables. Return 1 if a row or a measurement of mosaik failed."""
     selector = argparse.ArgumentParser(prog="make bench", add_help=False)
-    selector.add_argument("--only", nargs="+", choices=PARTS, default=PUBLISHED)
+    selector.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__, parents=[selector])
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
-    parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
     parser.add_argument("--entries", type=int, default=1_000_000, help="length of the replayed log")
-    parser.add_argument("--keys", type=int, default=1_000_000, help="size of `clients` and `keys`")
+    parser.add_argument("--keys", type=int, default=1_000_000, help="size of `clients`")
     parser.add_argument("--core-commands", type=int, default=50_000, help="size of `core`")
-    parser.add_argument("--ledger-rows", type=int, default=300_000, help="size of `ledger`")
     parser.add_argument("--recovery-keys", type=int, default=100_000, help="size of `recovery`")
     parser.add_argument("--clients", type=int, default=1000, help="clients connected at once")
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
@@ -61,17 +59,11 @@ def main(arguments: Sequence[str]) -> int:
         "--postgres",
         default=os.environ.get("MOSAIK_TEST_POSTGRES_URL"),
         metavar="URL",
-        help="a server for `postgres-seq-put` and DBOS (default: $MOSAIK_TEST_POSTGRES_URL)",
-    )
-    parser.add_argument(
-        "--dbos-python",
-        default=sys.executable,
-        metavar="PATH",
-        help="a Python with DBOS, for `tasks`",
+        help="a server for `postgres-seq-put` (default: $MOSAIK_TEST_POSTGRES_URL)",
     )
     parser.add_argument(
         "--against",
-        help="the commit of `applications`, `versus-etcd`, `records`, `keys` and `overload`",
+        help="the commit of `applications`, `versus-etcd`, `features` and `overload`",
     )
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
@@ -118,6 +110,17 @@ def _add_part_options(parser: argparse.ArgumentParser, parts: Sequence[str]) -> 
             metavar="ROW",
             help="the rows of `versus-etcd`: %(choices)s",
         )
+    if "features" in parts:
+        from bench.features.catalogue import SUITES
+
+        parser.add_argument(
+            "--features",
+            nargs="+",
+            default=["*"],
+            metavar="SUITE[/ROW]",
+            help=f"patterns for the rows of `features`, whose suites are: {', '.join(SUITES)}",
+        )
+        parser.add_argument("--profile", action="store_true", help="profile each row of `features`")
     if "overload" in parts:
         from bench.overload.compare import ROWS as FLOODS
 
@@ -222,13 +225,15 @@ def _core(options: argparse.Namespace) -> Report:
     return run_async(run(options.stores[-1], commands=options.core_commands, runs=runs))
 
 
-def _records(options: argparse.Namespace) -> Report:
-    from bench.baseline import compare as baseline
+def _features(options: argparse.Namespace) -> Report:
+    from bench.features.compare import run
     from mosaik.cli.node.run import run_async
 
-    commit = options.against or baseline.COMMIT
-    measured = baseline.run(options.stores[-1], commit=commit, runs=options.runs)
-    return Report.of_tables(run_async(measured))
+    if options.write and (options.features != ["*"] or options.profile):
+        raise SystemExit("--write replaces the whole table, so leave out --features and --profile")
+    return run_async(
+        run(options.features, runs=options.runs, commit=options.against, profile=options.profile)
+    )
 
 
 def _snapshots(options: argparse.Namespace) -> Report:
@@ -247,41 +252,6 @@ def _snapshots(options: argparse.Namespace) -> Report:
         draw_disk_usage(DOCS / "images" / "disk-usage.svg", runs)
     joined = run_async(snapshots.join_under_load(options.stores[-1], keys=middle))
     return Report.of_tables(f"{snapshots.growth_table(runs)}\n\n{joined}")
-
-
-def _machines(options: argparse.Namespace) -> Report:
-    from bench import machines
-    from mosaik.cli.node.run import run_async
-
-    logging.getLogger("mosaik").setLevel(logging.ERROR)  # the members warn that they are volatile
-    rates = run_async(machines.run(options.runs * options.seconds))
-    return Report.of_tables(f"{rates}\n\n{run_async(machines.snapshot_stalls(1_000_000))}")
-
-
-def _indexes(options: argparse.Namespace) -> Report:
-    from bench import indexes
-    from mosaik.cli.node.run import run_async
-
-    return Report.of_tables(run_async(indexes.run(8 * options.runs)))
-
-
-def _calls(options: argparse.Namespace) -> Report:
-    from bench.calls import run
-
-    return Report.of_tables(run(3 * options.runs))
-
-
-def _ledger(options: argparse.Namespace) -> Report:
-    from bench import ledger
-    from mosaik.cli.node.run import run_async
-
-    return Report.of_tables(run_async(ledger.run(options.ledger_rows)))
-
-
-def _keys(options: argparse.Namespace) -> Report:
-    from bench.keys import compare as keys
-
-    return Report.of_tables(keys.run(options.stores[-1], keys=options.keys, commit=options.against))
 
 
 def _clients(options: argparse.Namespace) -> Report:
@@ -333,14 +303,6 @@ def _flood(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
-def _encryption(options: argparse.Namespace) -> Report:
-    from bench import encryption
-    from mosaik.cli.node.run import run_async
-
-    measured = encryption.run(options.stores[-1], runs=options.runs, seconds=options.seconds)
-    return Report.of_tables(run_async(measured))
-
-
 def _backup(options: argparse.Namespace) -> Report:
     from bench import backup
     from mosaik.cli.node.run import run_async
@@ -380,40 +342,22 @@ def _stalls(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
-def _streams(options: argparse.Namespace) -> Report:
-    from bench.streams.compare import run
-    from mosaik.cli.node.run import run_async
-
-    return Report.of_tables(run_async(run(options.items, min(options.runs, 3))))
-
-
 def _tasks(options: argparse.Namespace) -> Report:
-    from bench.tasks.compare import run
+    from bench import computing_tasks
     from mosaik.cli.node.run import run_async
 
-    measured = run(
-        options.stores[-1],
-        postgres=options.postgres,
-        dbos_python=options.dbos_python,
-        runs=min(options.runs, 3),
-        seconds=2 * options.seconds,
-    )
-    return Report.of_tables(run_async(measured))
+    with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
+        return Report.of_tables(run_async(computing_tasks.run(Path(name), options.stores[-1])))
 
 
 PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "applications": _applications,
     "versus-etcd": _versus_etcd,
     "core": _core,
+    "features": _features,
     "storage": _storage,
     "groups": _groups,
     "delay": _delay,
-    "records": _records,
-    "machines": _machines,
-    "indexes": _indexes,
-    "calls": _calls,
-    "ledger": _ledger,
-    "keys": _keys,
     "snapshots": _snapshots,
     "clients": _clients,
     "failover": _failover,
@@ -422,15 +366,11 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "busy": _busy,
     "overload": _overload,
     "stalls": _stalls,
-    "streams": _streams,
     "tasks": _tasks,
     "flood": _flood,
-    "encryption": _encryption,
     "backup": _backup,
     "recovery": _recovery,
 }
-#: The parts that run by default. `records` compares commits, so it needs a clone.
-PUBLISHED = [name for name in PARTS if name != "records"]
 
 
 def _machine() -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 from bench.processes import NotRun
 from bench.report import ROOT
 
-__all__ = ["install", "wrapper_of"]
+__all__ = ["install", "install_tree", "wrapper_of"]
 
 
 def wrapper_of(source: Path) -> list[str]:
@@ -22,14 +22,19 @@ def wrapper_of(source: Path) -> list[str]:
 
 def install(directory: Path, commit: str) -> Path:
     """Install a commit below a directory, and return where to import it from. May raise `NotRun`."""
-    source, target = directory / "source.tar", directory / "installed"
+    source = directory / "source.tar"
     # Another user may own the clone.
     git = ["git", "-c", f"safe.directory={ROOT}", "-C", str(ROOT)]
     git += ["archive", "--prefix=mosaik/", "-o", str(source), commit]
-    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-build-isolation"]
     try:
         subprocess.run(git, check=True, capture_output=True)
     except OSError, subprocess.CalledProcessError:
         raise NotRun(f"this needs git and a clone that has the commit {commit}") from None
+    return install_tree(directory / "installed", source)
+
+
+def install_tree(target: Path, source: Path = ROOT) -> Path:
+    """Install this tree with its uncommitted changes, or another source, and return ``target``."""
+    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-build-isolation"]
     subprocess.run([*pip, "--target", str(target), str(source)], check=True, capture_output=True)
     return target

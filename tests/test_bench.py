@@ -23,6 +23,10 @@ from bench.applications.tables import tables as application_tables
 from bench.core import compare as core
 from bench.core import systems as core_systems
 from bench.core import trio
+from bench.features import compare as features
+from bench.features.row import Row
+from bench.features.tables import tables as feature_tables
+from bench.features.worker import Worker
 from bench.groups.callers import callers
 from bench.groups.compare import Measurement, compare
 from bench.groups.grpc import GrpcConnection, encode_field
@@ -283,7 +287,7 @@ def test_storage_part_runs_without_the_modules_of_the_other_parts() -> None:
 
 @pytest.mark.slow
 def test_options_of_one_part_are_parsed_without_the_modules_of_other_parts() -> None:
-    command = [sys.executable, "-X", "importtime", "-m", "bench", "--only", "indexes", "--help"]
+    command = [sys.executable, "-X", "importtime", "-m", "bench", "--only", "backup", "--help"]
     done = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
     assert "bench.report" in done.stderr
     assert "bench.applications" not in done.stderr
@@ -332,3 +336,27 @@ async def test_overload_part_reports_failed_row_and_measures_the_next(
 async def test_overload_part_passes_its_audit_after_a_short_flood() -> None:
     report = await overload.run("sqlite", ["paced-feed/follower/slow"], seconds=3, commit=None)
     assert not report.has_failed, report.text
+
+
+@needs_linux("the CPU clock of another process")
+@pytest.mark.real_time
+async def test_features_part_times_a_row_and_reports_those_that_it_cannot_time() -> None:
+    async def rows(is_earlier):
+        async for row in Worker("unit-tests", ["plain-insert-1"]).rows:
+            yield row
+            yield row._replace(name="wrong", work=list)
+            yield row._replace(
+                name="new", work=Mock(side_effect=TypeError) if is_earlier else row.work
+            )
+        yield Row("peer", list, Mock(side_effect=NotRun("no etcd")), "etcd")
+
+    workers = [Worker("unit-tests", []), Worker("unit-tests", [])]
+    workers[0].rows, workers[1].rows = rows(False), rows(True)
+    measured = features.measure("s", [it.answer for it in workers], runs=1, profile=False)
+    timed, wrong, new, peer = results = [it async for it in measured]
+    assert timed.ratio == timed.seconds / timed.baseline_seconds
+    assert timed.gain == timed.commit_seconds / timed.seconds
+    assert (wrong.seconds, new.gain, peer.problem) == (None, None, "not run: no etcd")
+    text = feature_tables(results, "abc")
+    assert "| cannot run |" in " ".join(text.split())
+    assert "`s/wrong`: failed: WrongResult" in text

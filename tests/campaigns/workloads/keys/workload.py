@@ -16,13 +16,13 @@ from hashlib import blake2b
 from math import inf
 from typing import Any, Final, TypeVar
 
-from bench.keys.meter import Entry, Meter
 from mosaik.errors import DialError, Offline, OutcomeUnknown, ResultUnavailable, StorageError
 from mosaik.protocol.reports.group import GroupReport
 from mosaik.testing import ClusterNode
 from tests.campaigns.faults import Fault, kill
 from tests.campaigns.workload import Caller, Workload
 from tests.campaigns.workloads.keys import member
+from tests.campaigns.workloads.keys.meter import Entry, Meter
 from tests.replica.snapshots.paged_shop import flip_bits
 
 T = TypeVar("T")

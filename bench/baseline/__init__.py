@@ -1,1 +1,0 @@
-"""This working tree against an earlier commit: commands, snapshots and scans of a `Machine`."""

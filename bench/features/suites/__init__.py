@@ -1,0 +1,1 @@
+"""Each suite sets up one situation, and yields its rows."""

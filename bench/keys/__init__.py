@@ -1,1 +1,0 @@
-"""What idempotency keys cost a member: memory, pauses, restarts and CPU time."""

@@ -1,1 +1,0 @@
-"""Tasks that do nothing, on three members and in a DBOS queue."""
