@@ -26,7 +26,6 @@ from bench.core import trio
 from bench.features import compare as features
 from bench.features.row import Row
 from bench.features.tables import tables as feature_tables
-from bench.features.worker import Worker
 from bench.groups.callers import callers
 from bench.groups.compare import Measurement, compare
 from bench.groups.grpc import GrpcConnection, encode_field
@@ -338,11 +337,13 @@ async def test_overload_part_passes_its_audit_after_a_short_flood() -> None:
     assert not report.has_failed, report.text
 
 
-@needs_linux("the CPU clock of another process")
+@needs_posix("resource")
 @pytest.mark.real_time
 async def test_features_part_times_a_row_and_reports_those_that_it_cannot_time() -> None:
+    from bench.features.worker import Worker  # Windows cannot import it.
+
     async def rows(is_earlier):
-        async for row in Worker("unit-tests", ["plain-insert-1"]).rows:
+        async for row in Worker("streams", ["1-record"]).rows:
             yield row
             yield row._replace(name="wrong", work=list)
             yield row._replace(
@@ -350,7 +351,7 @@ async def test_features_part_times_a_row_and_reports_those_that_it_cannot_time()
             )
         yield Row("peer", list, Mock(side_effect=NotRun("no etcd")), "etcd")
 
-    workers = [Worker("unit-tests", []), Worker("unit-tests", [])]
+    workers = [Worker("streams", []), Worker("streams", [])]
     workers[0].rows, workers[1].rows = rows(False), rows(True)
     measured = features.measure("s", [it.answer for it in workers], runs=1, profile=False)
     timed, wrong, new, peer = results = [it async for it in measured]

@@ -13,7 +13,6 @@ import os
 import pkgutil
 import pstats
 import sys
-import time
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from fnmatch import fnmatchcase
@@ -78,7 +77,7 @@ class Worker:
 
     async def _profile(self, repeats: int) -> str:
         await settled(self._row.prepare())
-        with profiling_children() as files, cProfile.Profile(time.process_time) as profiler:
+        with profiling_children() as files, cProfile.Profile() as profiler:
             await _cost(self._row.work, repeats)
         await _cost(self._row.baseline, repeats)  # Later checks compare the states of both sides.
         sources: Sequence[Any] = files or [profiler]

@@ -61,7 +61,7 @@ def _was_exported(*_: str) -> bool:
 
 
 def _was_dumped(*outputs: str) -> bool:
-    return all(each.count('"paid"') >= _SIZE * 99 // 100 for each in outputs)
+    return all(each.count('"cents"') >= _SIZE for each in outputs)
 
 
 async def rows() -> Rows:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from itertools import islice
+from types import GenericAlias
 from typing import Any
 from uuid import uuid4
 
@@ -45,7 +46,7 @@ def _calls(
     is_model = isinstance(records[0], ModelOrder)
     put: Any = Shop.put_models if is_model else Shop.put_many
     first: Any = Shop.first_models if is_model else Shop.first
-    encode, decode = codec(list.__class_getitem__(type(records[0])))
+    encode, decode = codec(GenericAlias(list, records[0].__class__))
     size = f"{len(records)}{'-models' * is_model}"
     kept: dict[int, Any] = {}
 

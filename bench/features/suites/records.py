@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from itertools import islice
 from types import SimpleNamespace
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 import pydantic
@@ -51,6 +51,8 @@ class NestedOrder(Order):
     lines: list[Line]
 
 
+#: Type checkers see every kind as this one.
+Record = Order
 _KINDS: Final[dict[str, Any]] = {
     "dataclass": Order,
     "frozen": FrozenOrder,
@@ -69,13 +71,11 @@ def _new(kind: str, number: int) -> Any:
 
 
 async def rows(kind: str, size: int, where: Literal["memory", "file"] = "memory") -> Rows:
-    if TYPE_CHECKING:
-        Record = Order
-    else:
-        Record = _KINDS[kind]
+    if not TYPE_CHECKING:
+        Record = _KINDS[kind]  # noqa: F841 - the annotations below use it
 
     class Shop(Twin, name="shop"):
-        orders: dict[int, record] = {}
+        orders: dict[int, Record] = {}
         owed: int = 0
 
         @command
@@ -93,11 +93,11 @@ async def rows(kind: str, size: int, where: Literal["memory", "file"] = "memory"
             return sum(order.cents for order in self.orders.values())
 
         @query
-        def largest(self, count: int) -> list[record]:
+        def largest(self, count: int) -> list[Record]:
             return sorted(self.orders.values(), key=lambda order: -order.cents)[:count]
 
         @query
-        def page(self, offset: int, count: int) -> list[record]:
+        def page(self, offset: int, count: int) -> list[Record]:
             return list(islice(self.orders.values(), offset, offset + count))
 
         @query

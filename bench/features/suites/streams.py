@@ -3,6 +3,7 @@
 import asyncio
 import os
 from functools import partial
+from types import GenericAlias
 from typing import Any
 
 import msgspec
@@ -25,7 +26,7 @@ async def _stream(producer: Any, consumer: Any, items: list[Any]) -> object:
 
 
 async def _over_socket(round_trip: RoundTrip, kind: Any, items: list[Any]) -> object:
-    return msgspec.msgpack.decode(await round_trip(msgspec.msgpack.encode(items)), type=list[kind])
+    return msgspec.msgpack.decode(await round_trip(msgspec.msgpack.encode(items)), type=kind)
 
 
 async def rows() -> Rows:
@@ -46,4 +47,9 @@ async def rows() -> Rows:
             )
             consumer = second.streams().consume(kind, name=name, key=KEY)
             work = partial(_stream, producer, consumer, items)
-            yield Row(name, work, partial(_over_socket, round_trip, kind, items), "msgspec, socket")
+            yield Row(
+                name,
+                work,
+                partial(_over_socket, round_trip, GenericAlias(list, kind), items),
+                "msgspec, socket",
+            )
