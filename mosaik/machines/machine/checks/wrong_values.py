@@ -38,8 +38,10 @@ from mosaik.state_machine.values.stream import unpack
 
 #: A container may stand in for another of its family. Its items are still checked.
 _FAMILIES: Final = CONTAINERS["Sequence"], CONTAINERS["Set"], MAPPINGS
-#: The kind of a larger value is not cached, because it may be as large as the value.
-_MAX_CACHED_TOKENS: Final = 1024
+#: A kind whose text is longer is not cached. It may be as large as the value.
+_MAX_CACHED_KIND: Final = 16 << 10
+#: The head with which an attribute's whole value, or its empty container, is checked as a row.
+WHOLE: Final[Head] = VALUE, None
 #: The rows whose outlines are compared at once.
 _BLOCK_ROWS: Final = 256
 #: The annotation of a `Counter` names only its keys. It can count in any kind of number.
@@ -102,30 +104,26 @@ class WrongValues:
             return
         if (fitting := self._fitting.get((name, head[1]))) is None:
             fitting = remember(self._fitting, (name, head[1]), {})
-        outline, named = self._outliner.outline, self._outliner.named or {}
-        of_key: Any
-        of_value: Any
         for row in rows:
             key: Cell = row[-2]
-            value: Cell = row[-1]
-            if type(key) is bytes:
-                key = split_key(key)[1] if head[0] == INDEXED else key
-                of_key = outline(tokens_of(key))
-            else:
-                of_key = (type(key), key) if key in named else type(key)
-            if type(value) is bytes:
-                of_value = outline(tokens := unpack(value))
-            else:
-                tokens = [value, None]
-                of_value = (type(value), value) if value in named else type(value)
-            if (known := (of_key, of_value)) in fitting:
+            if type(key) is bytes and head[0] == INDEXED:
+                key = split_key(key)[1]
+            if (known := (self._outliner.of_cell(key), self._outliner.of_cell(row[-1]))) in fitting:
                 continue
-            cells = tokens_of(key), tokens
+            cells = tokens_of(key), tokens_of(row[-1])
             texts = self._inspect(name, head, cells, fitting, self._parsing(header_of))
             if not texts and None not in known and self._outliner.named is not None:
                 remember(fitting, known, None)
             for text in texts:
                 yield row, text
+
+    def is_known_to_fit(self, name: str, head: Head, key: Cell, value: Cell) -> bool:
+        """Return True if `find` has passed a row like this. It is the quickest check of a single row."""
+        if (fitting := self._fitting.get((name, head[1]))) is None:
+            return name not in self.types
+        if type(key) is bytes and head[0] == INDEXED:
+            key = split_key(key)[1]
+        return (self._outliner.of_cell(key), self._outliner.of_cell(value)) in fitting
 
     def find_in_many(
         self, name: str, head: Head, rows: Iterable[Sequence[Any]], header_of: HeaderOf
@@ -145,7 +143,7 @@ class WrongValues:
 
     def find_in_value(self, name: str, cell: Cell, header_of: HeaderOf) -> list[str]:
         """Return the wrong values in the head of an attribute: its whole value, or its empty container."""
-        return [text for _, text in self.find(name, (VALUE, None), [(None, cell)], header_of)]
+        return [text for _, text in self.find(name, WHOLE, [(None, cell)], header_of)]
 
     def _parsing(self, header_of: HeaderOf) -> Callable[[bytes], Header]:
         known = self._headers
@@ -165,7 +163,7 @@ class WrongValues:
                 if (known := ("kinds", key.kind, value.kind)) in fitting:
                     return []
                 if not self._texts(name, head, key.example(), value.example(), header_of):
-                    if len(cells[0]) + len(cells[1]) <= _MAX_CACHED_TOKENS:
+                    if len(repr(known)) <= _MAX_CACHED_KIND:
                         remember(fitting, known, None)
                     return []
         # Only the value itself tells how many of its parts are wrong.

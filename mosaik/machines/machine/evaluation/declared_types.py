@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.errors import CodecError
 from mosaik.machines.machine.checks.difference import Head
-from mosaik.machines.machine.checks.wrong_values import WrongValues
+from mosaik.machines.machine.checks.wrong_values import WHOLE, WrongValues
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import Attribute
 from mosaik.machines.machine.evaluation.row_names import describe_key
@@ -82,6 +82,8 @@ class DeclaredTypes:
 
     def require(self, changes: list[Change], access: Access, opened: list[Elements]) -> None:
         """Raise `CodecError` if the `changes` of a command add a wrong value. `opened` are its containers."""
+        if len(changes) < _MANY_CHANGES and self._are_known_to_fit(changes, access):
+            return
         if not (added := [*self._added(changes, access, opened)]):
             return
         excess = Counter(each.text for each in added)
@@ -91,6 +93,19 @@ class DeclaredTypes:
                 return
         culprit = self._culprit([it for it in added if it.text in excess], access, opened)
         raise culprit.error(self._attributes, access, "Correct the value or the annotation")
+
+    def _are_known_to_fit(self, changes: list[Change], access: Access) -> bool:
+        fits = self._wrong.is_known_to_fit
+        for change in changes:
+            if change[0] == PUT:
+                is_known = fits(change[1], access.rows.heads[change[1]], change[3], change[4])
+            elif change[0] == DEFINE and change[2] == VALUE:
+                is_known = fits(change[1], WHOLE, None, change[3])
+            else:
+                is_known = change[0] == DELETE
+            if not is_known:
+                return False
+        return True
 
     def _added(
         self, changes: list[Change], access: Access, opened: list[Elements]
