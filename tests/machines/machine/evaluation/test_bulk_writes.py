@@ -80,6 +80,7 @@ def test_write_after_a_container_was_saved_does_not_reach_the_leaders_copy(shop,
     def write(machine):
         late.append(lambda view=machine.a: view.pop(3))
         machine.b[0].count = -1
+        machine.b[len(machine.b)] = Item()
 
     wraps(_Object.split, splitting).plant(monkeypatch)
     shop.changes(write)
