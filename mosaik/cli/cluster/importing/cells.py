@@ -6,6 +6,7 @@ next. A text that does not decode is tried once more, in the spelling that JSON 
 """
 
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -16,8 +17,15 @@ from typing import Any, Final, Literal, NotRequired, Required, get_args, get_ori
 import msgspec
 
 from mosaik.cli.cluster.importing.dialect import Dialect
+from mosaik.cli.cluster.importing.findings import Findings
+from mosaik.cli.cluster.importing.fractions import FINE_FRACTION, cut_fractions, is_clock
 from mosaik.cli.cluster.importing.limits import check_json
-from mosaik.cli.cluster.importing.spellings import respell_date, respell_number, respell_time
+from mosaik.cli.cluster.importing.spellings import (
+    has_two_readings,
+    respell_date,
+    respell_number,
+    respell_time,
+)
 from mosaik.encoding.annotations import annotations_within, bare_type, class_in, union_members
 from mosaik.encoding.codec import json_decoder
 from mosaik.encoding.masking import MASK, excluded_fields
@@ -42,6 +50,20 @@ _OTHER_BOOLEANS: Final = {
 _SIMPLE_TYPES: Final = {of: cls for cls in (str, int, float, bool) for of in (cls, cls | None)}
 #: No number or time is longer, and the patterns for them could take long.
 _MAX_RESPELLED: Final = 1000
+_ARRAY: Final = 'as a JSON array, such as ["a", "b"] or [1, 2]'
+#: How to write a value, by the start of msgspec's error for it.
+_FORMS: Final = {
+    "Invalid RFC3339 encoded datetime": "as in 2026-03-01 14:30:00, with Z or +01:00 for a time zone",
+    "Invalid RFC3339 encoded date": "as in 2026-03-01",
+    "Invalid RFC3339 encoded time": "as in 14:30:00, with Z or +01:00 for a time zone",
+    "Invalid ISO8601 duration": "as in PT90S or P1DT2H",
+    "Expected `array": _ARRAY,
+    "Expected `bool": "as true or false",
+}
+_is_exact: Final = re.compile(
+    rb'"[-\d]{10}[T ][:\d]{8}(?:\.\d{1,6})?(?:Z|[-+]\d\d:\d\d)?"'
+).fullmatch
+_decode_timestamp: Final = msgspec.json.Decoder(datetime).decode
 _STANDARD: Final = Dialect()
 _NOT_FINITE: Final = {
     f"{quote}{text}{quote}".encode(): float(text)
@@ -54,11 +76,17 @@ class CellReader:
     """Converts the cells of one column to the type ``of``.
 
     ``is_optional`` says that the field has a default, which an empty cell may get. ``is_text`` says that the
-    file writes every type as text, as CSV does.
+    file writes every type as text, as CSV does. All columns of a file share its ``findings``.
     """
 
     def __init__(
-        self, of: Any, *, is_optional: bool, is_text: bool, dialect: Dialect = _STANDARD
+        self,
+        of: Any,
+        *,
+        is_optional: bool,
+        is_text: bool,
+        dialect: Dialect = _STANDARD,
+        findings: Findings | None = None,
     ) -> None:
         if get_origin(of) in (Required, NotRequired):
             is_optional = get_origin(of) is NotRequired
@@ -67,6 +95,8 @@ class CellReader:
         self._is_optional = is_optional
         self._is_text = is_text
         self._dialect = dialect
+        self._findings = findings or Findings()
+        self._of = of
         self._simple_class = next((cls for it, cls in _SIMPLE_TYPES.items() if it == of), None)
         classes = {*_classes_of(of)}
         self._allows_none = bool(classes & {NoneType, Any, object})
@@ -77,12 +107,19 @@ class CellReader:
         self._is_numeric = bool(self._classes) and self._classes <= {int, float, Decimal}
         #: Then 1.234 decodes, but as the wrong number.
         self._has_decimal_comma = self._is_numeric and dialect.decimal_mark == "comma"
-        within = (class_in(part) for _, part in annotations_within(of))
+        self._assumes_point = (
+            self._is_numeric and not dialect.decimal_mark and self._classes != {int}
+        )
+        parts = [part for _, part in annotations_within(of)]
+        self._has_clock = any(map(is_clock, [of, *parts]))
+        within = map(class_in, parts)
         self._has_excluded = any(map(excluded_fields, filter(is_model, within)))
 
     def specialized(self) -> Callable[[Any], Any]:
         """Return a function that equals `read`, but is faster for the usual cells of a simple type."""
         cls, read = self._simple_class, self.read
+        if self._of in (datetime, datetime | None):
+            return self._read_timestamp
         if cls is None or self._has_decimal_comma:
             return read
         decode: Callable[[Any], Any] = msgspec.json.Decoder(cls).decode
@@ -97,12 +134,28 @@ class CellReader:
                     return read(cell)
             return value if value.__class__ is cls and value != MASK else read(cell)
 
+        if self._assumes_point and self._findings.has_semicolons:
+            return lambda cell: read(cell) if cell and has_two_readings(cell) else read_simple(cell)
         return read_simple
+
+    def _read_timestamp(self, cell: Any) -> Any:
+        """Do the same as `read`, but faster for a timestamp that needs no change."""
+        if cell.__class__ in (str, msgspec.Raw) and _is_exact(encoded := msgspec.json.encode(cell)):
+            try:
+                return _decode_timestamp(encoded)
+            except ValueError:
+                pass
+        return self.read(cell)
 
     def read(self, cell: Any) -> Any:
         """Return the value of a cell, or `OMITTED` if the field gets its default. Raises `ValueError`."""
         if cell is None:
             return self._read_empty()
+        if self._assumes_point and self._findings.has_semicolons and has_two_readings(cell):
+            raise ValueError(
+                "in a file with semicolons, the point may separate thousands; say so with "
+                "--decimal-mark comma, or pass --decimal-mark point if it precedes a fraction"
+            )
         if self._has_decimal_comma and (text := self._text_in(cell)) is not None:
             return self._read_respelled(text)
         try:
@@ -131,7 +184,9 @@ class CellReader:
         elif classes == {time}:
             text = respell_time(text)
         elif classes in ({date}, {datetime}):
-            text = respell_date(text, dialect.date_order, has_time=datetime in classes)
+            text = respell_date(
+                text, dialect.date_order, self._findings, has_time=datetime in classes
+            )
         return self._read_json(self._as_json(text))
 
     def _read_json(self, encoded: bytes) -> Any:
@@ -143,20 +198,32 @@ class CellReader:
         if self._takes_only_numbers and encoded in _NOT_FINITE:
             return _NOT_FINITE[encoded]
         check_json(encoded)
+        cut = 0
         try:
+            if self._has_clock and FINE_FRACTION.search(encoded):
+                encoded, cut = cut_fractions(encoded, self._of)
             value = self._decode(encoded)
         except RecursionError:
             raise ValueError("the value is nested too deeply; flatten it") from None
-        except msgspec.ValidationError:
+        except msgspec.ValidationError as error:
+            for start, form in _FORMS.items():
+                if str(error).startswith(start):
+                    raise ValueError(f"{error}; write it {form}") from None
             raise
         except msgspec.DecodeError:
             names = " or ".join(sorted(getattr(it, "__name__", "a value") for it in self._classes))
             form = 'as in JSON, such as 12, 0.5, true, [1, 2] or "text"'
             if self._is_numeric:
                 form = "in digits and without a unit, such as 12 or -3"
+            elif self._classes == {bool}:
+                form = "as true or false"
+            elif self._classes <= {*COLLECTIONS}:
+                form = _ARRAY
             raise ValueError(f"expected {names}, written {form}") from None
         if self._has_excluded:
             _require_excluded_fields(value)
+        if cut:
+            self._findings.cut_times += cut
         return value
 
     def read_extra(self, cell: Any) -> Any:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, get_args
 
 from mosaik.cli.cluster.importing.cells import OMITTED, CellReader, describe_lacking
 from mosaik.cli.cluster.importing.dialect import Dialect
+from mosaik.cli.cluster.importing.findings import Findings
 from mosaik.encoding.annotations import bare_type, bound_fields, class_in, unaliased
 from mosaik.encoding.masking import excluded_fields, masked_text
 from mosaik.encoding.records import is_record, record_constructor
@@ -27,7 +28,7 @@ class ColumnError(ValueError):
 class _Fields:
     """A `CellReader` for each field of a class such as a dataclass, or for each argument of a command."""
 
-    def __init__(self, of: Any, dialect: Dialect, *, is_text: bool) -> None:
+    def __init__(self, of: Any, dialect: Dialect, findings: Findings, *, is_text: bool) -> None:
         self.cls = class_in(of)
         self.construct = record_constructor(self.cls)
         optional = getattr(self.cls, "__optional_keys__", ())
@@ -38,6 +39,7 @@ class _Fields:
                 is_optional=it.name not in self.required,
                 is_text=is_text,
                 dialect=dialect,
+                findings=findings,
             )
             for it in bound_fields(of)
         }
@@ -45,7 +47,9 @@ class _Fields:
         self.extra: CellReader | None = None
         if allows_extra(self.cls):
             values = get_args(bare_type(extra_type(self.cls)))[-1]
-            self.extra = CellReader(values, is_optional=True, is_text=is_text, dialect=dialect)
+            self.extra = CellReader(
+                values, is_optional=True, is_text=is_text, dialect=dialect, findings=findings
+            )
 
     def sources(self, columns: Mapping[str, int], others: Set[str] = frozenset()) -> list[_Source]:
         """Return the field name, the column and the function that reads a cell, for each field's column.
@@ -82,7 +86,9 @@ class CommandBuilder:
     """
 
     def __init__(self, name: str, call: Any, dialect: Dialect, *, is_text: bool) -> None:
-        self._arguments = _Fields(call, dialect, is_text=is_text)
+        self.dialect = dialect
+        self.findings = Findings()
+        self._arguments = _Fields(call, dialect, self.findings, is_text=is_text)
         types = {it.name: bare_type(unaliased(it.annotation)) for it in bound_fields(call)}
         records = [argument for argument, of in types.items() if is_record(class_in(of))]
         #: The end of a message about the columns.
@@ -90,7 +96,9 @@ class CommandBuilder:
         self._record_name = records[0] if len(records) == 1 else ""
         self._record: _Fields | None = None
         if self._record_name:
-            self._record = _Fields(types[self._record_name], dialect, is_text=is_text)
+            self._record = _Fields(
+                types[self._record_name], dialect, self.findings, is_text=is_text
+            )
             self.takes += f"; or in place of {records[0]}: {', '.join(self._record.readers)}"
         fields = self._record or self._arguments
         #: True if a file may consist of columns that the command does not declare.
@@ -108,6 +116,11 @@ class CommandBuilder:
     def check_columns(self, columns: tuple[str, ...]) -> None:
         """Raise `ColumnError` if the command does not take one of these columns."""
         self._layout = self._match(columns)
+
+    def note_semicolons(self) -> None:
+        """Read the following rows as those of a file whose cells are separated by semicolons."""
+        self.findings.has_semicolons = True
+        self._layout = None
 
     def build(self, columns: tuple[str, ...], cells: Sequence[Any]) -> Any:
         """Return the command of a row, or raise `ValueError`. Validators and default factories run."""

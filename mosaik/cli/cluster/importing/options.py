@@ -14,7 +14,7 @@ _OPTIONS: Final = (
         "--rows",
         metavar="FILE",
         type=click.Path(exists=True, dir_okay=False, path_type=Path),
-        help="Apply the command for each row of a .csv, .tsv, .jsonl or .parquet file.",
+        help="Apply the command for each row of a .csv, .tsv, .txt, .jsonl or .parquet file.",
     ),
     click.option(
         "--skip", metavar="N", type=click.IntRange(0), default=0, help="Leave out the first N rows."

@@ -32,6 +32,8 @@ type _Place = tuple[int, int]
 
 #: After this many rows that it does not send, the import lets the event loop run.
 _ROWS_PER_TURN: Final = 256
+#: The options that change how a cell is read, each with such a cell.
+_READING_OPTIONS: Final = {"--decimal-mark": "1.500 or 1,500", "--date-order": "01/02/2026"}
 
 
 class _Outcome(NamedTuple):
@@ -94,6 +96,8 @@ class _FileImport:
         self._passed_place: _Place = (skip, 0)
         #: The place of each later command that has been built. A report can name only these.
         self._places: list[_Place] = []
+        #: The options that an error has named, of those that change how a cell is read.
+        self._doubted: set[str] = set()
         #: What a dry run has found, if its report is to list that.
         self._found: dict[_Place, Exception] | None = None
 
@@ -120,6 +124,8 @@ class _FileImport:
             if isinstance(interruption.__cause__, ImportStopped):
                 self._print_stop(interruption.__cause__)
             raise
+        if applied:
+            self._warn_of_readings()
         return self._finish(
             f"{format_count(applied, 'row')} applied", _Outcome(applied, self._read, {}, [])
         )
@@ -178,6 +184,7 @@ class _FileImport:
                     if check is not None:
                         check(command)
                 except Exception as error:  # A validator may raise anything.
+                    self._doubted.update(it for it in _READING_OPTIONS if it in str(error))
                     if check is None or (isinstance(error, ColumnError) and file.has_header):
                         raise
                     command = error
@@ -224,7 +231,11 @@ class _FileImport:
             if left_out := [f"{count:,} {what}" for what, count in counts.items() if count]:
                 text = ", ".join([text, *left_out[:-1], f"and {left_out[-1]}"])
             skipped = [format_count(count, what) for what, count in self._file.skipped.items()]
-            echo(f"{text}; skipped {', '.join(skipped)}" if skipped else text)
+            if skipped:
+                text += f"; skipped {', '.join(skipped)}"
+            if cut := self._builder.findings.cut_times:
+                text += f"; cut {format_count(cut, 'timestamp')} to microseconds"
+            echo(text)
         return Exit.FAILED if self._invalid or self._rejected else Exit.OK
 
     def _print_stop(self, stop: ImportStopped) -> None:
@@ -257,6 +268,25 @@ class _FileImport:
             print_warning("The invalid and rejected rows that are named above were left out")
         elif rows and isinstance(cause, ValueError):
             print_warning("--dry-run lists all invalid rows, and --keep-going leaves them out")
+        if skip:
+            self._warn_of_readings()
+            if self._builder.findings.cut_times:
+                print_warning("Timestamps were cut to microseconds")
+
+    def _warn_of_readings(self) -> None:
+        """Say how the applied rows were read, if an error suggests reading the others in another way."""
+        dialect = self._builder.dialect
+        assumed = None if self._builder.findings.has_semicolons else "point"
+        used = {
+            "--decimal-mark": dialect.decimal_mark or assumed,
+            "--date-order": dialect.date_order,
+        }
+        for option in sorted(self._doubted):
+            if used[option]:
+                print_warning(
+                    f"The applied rows were read as with {option} {used[option]}. If that is wrong, "
+                    f"correct those that have a value such as {_READING_OPTIONS[option]}"
+                )
 
     def _print_json(self, outcome: _Outcome, **more: int) -> None:
         def fields(place: _Place) -> dict[str, Any]:
@@ -268,6 +298,7 @@ class _FileImport:
             "invalid": self._invalid,
             "rejected": self._rejected,
             "without_data": self._file.skipped.total(),
+            "cut_times": self._builder.findings.cut_times,
             "skip": outcome.skip,
             "failed": [fields(at) | {"error": _text_of(it)} for at, it in outcome.failed.items()],
             "in_doubt": [*map(fields, outcome.in_doubt)],

@@ -7,6 +7,8 @@ two readings.
 import re
 from typing import Final
 
+from mosaik.cli.cluster.importing.findings import Findings
+
 #: Other marks than a point and a comma can only separate thousands.
 _SPACES: Final = " '\u2019\u00a0\u202f"
 _NUMBER: Final = (
@@ -16,6 +18,8 @@ _NUMBER: Final = (
 )
 _WITH_POINT: Final = _NUMBER % (f",{_SPACES}", ".")
 _WITH_COMMA: Final = _NUMBER % (f".{_SPACES}", ",")
+#: Returns a match for a number such as 1.500, whose point may separate thousands.
+has_two_readings: Final = re.compile(r"\s*[-+\u2212]?[1-9]\d{0,2}\.\d{3}\s*").fullmatch
 
 _MONTHS: Final = (
     "january february march april may june july august september october november december".split()  # noqa: SIM905
@@ -57,7 +61,7 @@ def respell_time(text: str) -> str:
     return text if parts is None else _clock(parts)
 
 
-def respell_date(text: str, date_order: str | None, *, has_time: bool) -> str:
+def respell_date(text: str, date_order: str | None, findings: Findings, *, has_time: bool) -> str:
     """Return a date such as ``31.01.2026 9:05`` as in RFC 3339, with a time if ``has_time``.
 
     A date alone stands for its midnight, and the reverse, because spreadsheets have one type for both.
@@ -66,7 +70,7 @@ def respell_date(text: str, date_order: str | None, *, has_time: bool) -> str:
         if re.fullmatch(r"\d{5}(?:[.,]\d+)?", text):
             raise ValueError("this is a spreadsheet's serial number; format the column as dates")
         return text
-    day = _day(parts[1], parts[2], parts[3], date_order)
+    day = _day(parts[1], parts[2], parts[3], date_order, findings)
     clock = _clock(parts) if parts["hour"] else "00:00:00"
     if has_time:
         return f"{day}T{clock}"
@@ -75,12 +79,12 @@ def respell_date(text: str, date_order: str | None, *, has_time: bool) -> str:
     return day
 
 
-def _day(first: str, second: str, third: str, date_order: str | None) -> str:
+def _day(first: str, second: str, third: str, date_order: str | None, findings: Findings) -> str:
     if first.isdigit() and len(first) == 4:
         year, month, day = first, second, third
     elif len(third) != 4:
         raise ValueError("write the year with four digits, as in 2026-03-01")
-    elif _is_month_first(first, second, date_order):
+    elif _is_month_first(first, second, date_order, findings):
         month, day, year = first, second, third
     else:
         day, month, year = first, second, third
@@ -92,18 +96,28 @@ def _day(first: str, second: str, third: str, date_order: str | None) -> str:
     return f"{year}-{month:0>2}-{day:0>2}"
 
 
-def _is_month_first(first: str, second: str, date_order: str | None) -> bool:
+def _is_month_first(first: str, second: str, date_order: str | None, findings: Findings) -> bool:
     if first.isalpha() or second.isalpha():
         return first.isalpha()
     if date_order is not None:
         if int(first if date_order == "mdy" else second) > 12:
             raise ValueError(f"the date does not fit --date-order {date_order}")
         return date_order == "mdy"
-    if int(first) != int(second) and max(int(first), int(second)) <= 12:
+    low, high = sorted((int(first), int(second)))
+    order, earlier = "mdy" if int(first) <= 12 else "dmy", findings.date_order
+    if low < high <= 12:
+        advice = f"{earlier}, which earlier dates have" if earlier else "dmy or --date-order mdy"
         raise ValueError(
-            "the date could have its day or its month first; pass --date-order dmy or --date-order mdy"
+            f"the date could have its day or its month first; pass --date-order {advice}"
         )
-    return int(first) <= 12
+    if 0 < low <= 12 < high <= 31:
+        if earlier not in (None, order):
+            raise ValueError(
+                "the file has dates with the day first and dates with the month first; write them all "
+                "in one order, as in 2026-03-01"
+            )
+        findings.date_order = order
+    return order == "mdy"
 
 
 def _clock(parts: re.Match[str]) -> str:

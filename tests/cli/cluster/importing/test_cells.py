@@ -1,13 +1,15 @@
 """How the cells of a row become the arguments of a command."""
 
-from datetime import UTC, date, datetime, time
+import json
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Literal, NotRequired, TypedDict
 
 import pydantic
 import pytest
 
-from tests.cli.cluster.importing.reading import Dog, Point, read
+from tests.cli.cluster.importing.reading import Dog, Point, open_rows, read
 
 at = datetime.fromisoformat
 
@@ -87,6 +89,14 @@ def test_cell_with_one_reading_is_read(text, of, options, expected):
         ("14/03/2026", date, {"date_order": "mdy"}, "does not fit --date-order mdy"),
         ("14/03/26", date, {}, "four digits"),
         ("31/02/2026", date, {}, "Invalid RFC3339"),
+        ("2026-03-01 14:30:00 CET", datetime, {}, "as in 2026-03-01 14:30:00, with Z"),
+        ("1890-01-01 00:00:00+00:53:28", datetime | None, {}, "as in 2026-03-01 14:30:00"),
+        ("soon", date, {}, "as in 2026-03-01$"),
+        ("noon", time, {}, "as in 14:30:00"),
+        ("1 day", timedelta, {}, "as in PT90S"),
+        ("{a,b}", list[str], {}, "a JSON array"),
+        ("a b", set[str] | None, {}, "a JSON array"),
+        ("WAHR", bool, {}, "true or false"),
         ("46082", date, {}, "serial number"),
         ("2026-03-01 10:00", date, {}, "has a time too"),
         ("1,50", Decimal, {}, "--decimal-mark comma"),
@@ -125,3 +135,48 @@ def test_cell_that_would_need_a_guess_is_refused(text, of, options, error):
 def test_invalid_row_is_refused(content, of, error):
     with pytest.raises(ValueError, match=error):
         read(content, ("a", of), suffix="jsonl" if content.startswith(b"{") else "csv")
+
+
+@dataclass
+class Event:
+    at: datetime | None
+    text: str
+
+
+FINE = "2026-12-31T23:59:59.9999999Z"
+
+
+@pytest.mark.parametrize(
+    ("value", "of", "expected", "count"),
+    [
+        (FINE, datetime, at(FINE), 1),
+        (FINE, pydantic.AwareDatetime | None, at(FINE), 1),
+        (FINE, str, FINE, 0),
+        ("12/31/9999 11:59:59.999999999 PM", datetime, at("9999-12-31T23:59:59.999999"), 1),
+        ("10:00:00.1234560", time, time(10, 0, 0, 123456), 0),
+        ([{"at": FINE, "text": FINE}] * 2, list[Event], [Event(at(FINE), FINE)] * 2, 2),
+        ({"k": [FINE, FINE]}, dict[str, tuple[str, datetime]], {"k": (FINE, at(FINE))}, 1),
+    ],
+)
+def test_fraction_is_cut_to_microseconds_and_counted(value, of, expected, count):
+    file, builder = open_rows(json.dumps({"a": value}).encode(), ("a", of), suffix="jsonl")
+    assert [builder.build(*row).a for row in file.rows()] == [expected]
+    assert builder.findings.cut_times == count
+
+
+@pytest.mark.parametrize("of", [float, Decimal])
+def test_point_that_may_separate_thousands_is_refused_among_semicolons(of):
+    arguments = ("a", int), ("b", of)
+    assert read(b"a;b\n1;1.5\n2;0.125", *arguments) == [[1, 1.5], [2, 0.125]]
+    assert read(b"a,b\n1,1.500", *arguments) == [[1, 1.5]]
+    assert read(b"a;b\n1;1.500", *arguments, decimal_mark="point") == [[1, 1.5]]
+    with pytest.raises(ValueError, match="--decimal-mark comma"):
+        read(b"a;b\n1;1.500", *arguments)
+
+
+@pytest.mark.parametrize(
+    ("later", "error"), [("02/13/2026", "in one order"), ("01/02/2026", "dmy, which earlier")]
+)
+def test_earlier_date_rules_out_the_other_order(later, error):
+    with pytest.raises(ValueError, match=error):
+        read(f"a\n13/02/2026\n{later}".encode(), ("a", date))

@@ -229,6 +229,14 @@ async def test_dirty_file_is_checked_without_a_member_and_imported_in_one_run(no
     assert "line 6 (row 5): this is a header with the columns in another order" in errors
     assert "to leave it out" not in errors
 
+    Path("c.csv").write_text('id,ratio,at\n1,1.500,2026-12-31T23:59:59.9999999Z\n2,"2,50",\n')
+    output, errors = await node.run("execute add --rows c.csv --keep-going", 1)
+    assert output == "1 row applied, and 1 invalid; cut 1 timestamp to microseconds\n"
+    assert "were read as with --decimal-mark point" in errors
+    output, errors = await node.run("execute add --rows c.csv --json", 1)
+    assert json.loads(output)["cut_times"] == 1
+    assert "were read as with --decimal-mark point" in errors
+
 
 @pytest.mark.parametrize("option", ["--dry-run", "--skip 1", "--encoding latin1"])
 def test_option_of_an_import_needs_rows(option: str) -> None:

@@ -122,3 +122,14 @@ def test_exported_csv_imports_as_the_same_texts(rows, width, raw):
     write_csv(file := BytesIO(), headings, [[*map(list, zip(*rows, strict=True))]], raw=raw)
     arguments = [(name, str | None) for name in ("key", "value")[:width]]
     assert read(file.getvalue(), *arguments, raw=raw) == rows
+
+
+@pytest.mark.parametrize("rows", [b'"a,1\nb,2\n"c",3\n', b'"a,1\nb,2\n', b'"a,1\nb,2"\nc,3'])
+def test_broken_record_of_several_lines_cannot_be_passed(rows):
+    file, _ = open_rows(b"full_name,age\n" + rows, *ARGUMENTS)
+    with pytest.raises(base.UnreadableFile, match="joins the lines up to"):
+        next(file.rows())
+
+
+def test_unicode_text_of_a_spreadsheet_is_csv():
+    assert read(CLEAN.replace(",", "\t").encode("utf-16"), *ARGUMENTS, suffix="txt") == ROWS

@@ -12,6 +12,7 @@ from mosaik.errors import ConfigError
 _FORMATS: Final[dict[str, type[RowFile]]] = {
     ".csv": CsvFile,
     ".tsv": CsvFile,
+    ".txt": CsvFile,
     ".jsonl": JsonLinesFile,
     ".ndjson": JsonLinesFile,
     ".parquet": ParquetFile,

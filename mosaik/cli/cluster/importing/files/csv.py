@@ -7,6 +7,7 @@ of these names, and the separator is the one with which it has them.
 import csv
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from io import StringIO
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
@@ -56,6 +57,8 @@ class CsvFile(TextFile):
         names = distinct([each or "" for each in first[0]])
         self._builder.check_columns(names)
         self._pass_title(head[: header.at], header, names)
+        if header.separator == ";":
+            self._builder.note_semicolons()
         folded = [*map(fold_name, names)]
         starts = {"", fold_name(NULL_ROW), *folded}
         for record in records:
@@ -73,7 +76,16 @@ class CsvFile(TextFile):
             if len(cells) == len(names):
                 yield names, cells
             else:
-                yield _wrong_width(len(cells), len(names), header.separator)
+                yield self._broken(_wrong_width(len(cells), len(names), header.separator), source)
+
+    def _broken(self, problem: str, source: str) -> ValueError:
+        """Return the error for a malformed record, or raise it if the record may have swallowed rows."""
+        if (count := len(StringIO(source, newline="").readlines())) > 1:
+            raise UnreadableFile(
+                f"{problem}. A quote joins the lines up to {self.position + count - 1}, which may be "
+                "rows of their own, so the import cannot pass this row; correct the file"
+            )
+        return ValueError(problem)
 
     def _find_header(self, head: list[str]) -> _Header:
         def count_known(header: _Header) -> int:
@@ -169,9 +181,8 @@ class CsvFile(TextFile):
             except StopIteration:
                 return
             except csv.Error as error:
-                last = self.position + len(source) - 1
-                extent = f", which takes up the lines until {last}" if last > self.position else ""
-                yield ValueError(f"this is not CSV ({error}); check the quotes of the row{extent}")
+                problem = f"this is not CSV ({error}); check the quotes of the row"
+                yield self._broken(problem, "".join(source))
             except ValueError as error:  # Nothing tells where such a row ends.
                 raise UnreadableFile(str(error)) from None
             else:
@@ -195,10 +206,10 @@ def _take_head(lines: Iterator[str]) -> list[str]:
     return head
 
 
-def _wrong_width(count: int, expected: int, separator: str) -> ValueError:
+def _wrong_width(count: int, expected: int, separator: str) -> str:
     remedy = f"separate the cells with {_SEPARATORS[separator]}, also the empty ones"
     if count > expected:
         remedy = f"put quotes around a cell that contains {_SEPARATORS[separator]}"
         remedy += ", such as a number with a decimal comma" if separator == "," else ""
     cells = "1 cell" if count == 1 else f"{count} cells"
-    return ValueError(f"the row has {cells}, and the header has {expected}; {remedy}")
+    return f"the row has {cells}, and the header has {expected}; {remedy}"
