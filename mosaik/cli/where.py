@@ -142,12 +142,17 @@ class _Wanted:
         self._is_nested = type(self._json) in (dict, list)
         #: The table prints a text in quotes.
         self._bare: str = self._json if isinstance(self._json, str) else text
+        #: An empty text is an empty cell, which is null wherever the field may be null.
+        self._is_null = self._json is None and "None" in of
+        self._is_null |= not text and (not of or "None" in of or ANY in of)
         self._as: Callable[[type], Any] = cache(self._convert)
         self._is_member_name = any(self._bare in self._members(each) for each in of)
         #: For each time that was compared, whether it had a zone.
         self._zones: set[bool] = set()
 
     def matches(self, value: Any) -> bool:
+        if self._is_null:
+            return value is None
         if value.__class__ is not EnumMember:
             return self._is_printed_as(value) or self._equals(value)
         # If the text is one member's name and another's value, it means what the table prints.
@@ -166,9 +171,10 @@ class _Wanted:
 
     def _is_printed_as(self, value: Any) -> bool:
         printed = to_json(value)
-        if isinstance(printed, bool) != isinstance(self._json, bool):  # In Python, True equals 1.
-            return bool(printed == self.text)
-        return printed in (self.text, self._json)
+        if isinstance(printed, str):
+            return bool(printed == self._as(str))
+        is_alike = isinstance(printed, bool) == isinstance(self._json, bool)  # True equals 1.
+        return is_alike and bool(printed == self._json)
 
     def _equals(self, value: Any) -> bool:
         value = self._plain.scalar(value)
@@ -189,10 +195,12 @@ class _Wanted:
         """Return the text as a value of a scalar class, or `_UNREADABLE`."""
         if cls is NoneType:
             is_empty = not self.text and "str" not in self._of
-            return None if is_empty or self._json is None else _UNREADABLE
+            return None if self._is_null or is_empty or self._json is None else _UNREADABLE
+        if cls is str:
+            return self._json if isinstance(self._json, str) else unescape_formula(self.text)
         if cls in _PRINTED and _PRINTED[cls].fullmatch(self._bare):
             return _UNREADABLE  # 0x00 is Base64 too.
-        cell = self.text if cls in (bool, int, float, str) else self._bare
+        cell = self.text if cls in (bool, int, float) else self._bare
         try:
             return CellReader(cls, is_optional=False, is_text=True).read(unescape_formula(cell))
         except ValueError, RecursionError:

@@ -16,6 +16,7 @@ from mosaik import ConfigError, Machine, Table, command
 from mosaik.admin.state.state import row_type
 from mosaik.admin.state.text import key_text, value_text
 from mosaik.cli.where import rows_where
+from mosaik.machines.schema.model import Container
 from mosaik.primitives.ids import Digest
 from tests.client.settings import OVER_TLS
 
@@ -135,10 +136,7 @@ async def test_value_is_found_as_the_table_prints_it_and_as_an_export_writes_it(
         assert find(state, f"{name}={value_text(value)}") == ["wanted"], name
         if name != "either":  # Without quotes, it stands for the number too.
             assert find(state, f"{name}={key_text(value)}") == ["wanted"], name
-        if name not in (
-            "note",
-            "crossed",
-        ):  # There, the cell is also what the table prints for another.
+        if name != "crossed":  # There, the cell is also what the table prints for another.
             assert find(state, f"{name}={cells['wanted'][name]}") == ["wanted"], name
 
 
@@ -183,3 +181,14 @@ async def test_impossible_value_is_refused_with_what_the_field_takes(state):
             find(state, condition)
     with pytest.raises(ConfigError, match="cannot be"):
         find(state, "seats=x", "empty")
+
+
+def test_one_text_means_one_value():
+    values = [None, "", "null", "=x", "'=x", '"=x"']
+    rows = [(each, {"a": each}) for each in values]
+    of = (Container("dict", (("str",), ("None", "str"))),)
+    for text, expected in {
+        "": None, "null": None, '""': "", '"null"': "null",
+        "=x": "=x", "'=x": "=x", '"=x"': "=x", "''=x": "'=x", '"\'=x"': "'=x",
+    }.items():
+        assert [key for key, _ in rows_where(rows, [("a", text)], of=of)] == [expected], text
