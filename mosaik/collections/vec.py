@@ -42,7 +42,10 @@ class VecReader(Collection[Vector], Sequence[T], Generic[T]):
     def __getitem__(self, index: int | slice) -> T | list[T]:
         vector = self._contents
         if isinstance(index, slice):
-            return list(map(self._values.decode, list(vector.items)[index]))
+            items, wanted = vector.items, range(len(vector))[index]
+            # A deque cannot be sliced, and finds an index by walking over blocks of 64 items.
+            cells = [items[at] for at in wanted] if len(wanted) <= 64 else [*items][index]
+            return [*map(self._values.decode, cells)]
         if not vector.has_index(index):
             raise OutOfRange(f"{self.name!r} has no index {index}; its length is {len(vector)}")
         return self._values.decode(vector.items[index])
