@@ -93,6 +93,10 @@ class _Leaf(msgspec.Struct, gc=False):
         untrack(self.values)
 
 
+#: No collection owns it, so the first write copies it.
+_EMPTY_LEAF: Final = _Leaf(None, [], [], [])
+
+
 def _cell_ids(leaf: Leaf) -> Iterator[tuple[int, int]]:
     return zip(map(id, leaf.keys), map(id, leaf.values), strict=True)
 
@@ -114,7 +118,7 @@ class Collection:
         #: A token. The leaves whose `owner` it is are not shared with a fork, and may be changed in place.
         self._owner = object()
         #: A leaf is empty only if it is the only one.
-        self._leaves: list[Leaf] = [_Leaf(self._owner, [], [], [])]
+        self._leaves: list[Leaf] = [_EMPTY_LEAF]
         #: The lowest sort key that belongs in each leaf but the first.
         self._bounds: list[Any] = []
         #: The number of rows in each leaf.
