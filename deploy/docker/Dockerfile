@@ -39,8 +39,9 @@ ENV PATH=/opt/mosaik/bin:$PATH \
 USER 10001:10001
 VOLUME /var/lib/mosaik
 EXPOSE 4433 9100
+# urlopen would send even this address to HTTP_PROXY.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-    CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:9100/readyz')"]
+    CMD ["python", "-c", "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:9100/readyz')"]
 # PID 1 would miss a signal that arrives while Python starts. A blocked one waits until mosaik handles it.
 ENTRYPOINT ["env", "--block-signal=HUP,INT,TERM", "mosaik"]
 # An image that adds your application runs it beside the member, and needs no init process:

@@ -26,9 +26,10 @@ spec:
                 - python
                 - -c
                 - |
-                  from urllib.request import urlopen
-                  urlopen("http://127.0.0.1:9100/readyz", timeout=5)
-                  urlopen("http://127.0.0.1:8000/customers/probe/orders", timeout=5)
+                  from urllib.request import ProxyHandler, build_opener
+                  direct = build_opener(ProxyHandler({}))  # It ignores HTTP_PROXY.
+                  direct.open("http://127.0.0.1:9100/readyz", timeout=5)
+                  direct.open("http://127.0.0.1:8000/customers/probe/orders", timeout=5)
             periodSeconds: 5
             timeoutSeconds: 10
           # Requests still arrive until every proxy has learned that the pod stops, so delay SIGTERM.
