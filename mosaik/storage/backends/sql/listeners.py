@@ -1,6 +1,7 @@
-"""A clear error for an application's SQLAlchemy event listener that fails on mosaik's connection.
+"""Clear errors for a connection that fails outside the database: in the driver, or in a listener.
 
-A listener on the class ``Engine`` or ``Pool`` runs for every connection, including mosaik's own.
+An application's SQLAlchemy event listener on the class ``Engine`` or ``Pool`` runs for every connection,
+including mosaik's own.
 """
 
 from __future__ import annotations
@@ -9,23 +10,34 @@ import os
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from mosaik.errors import StorageUnavailable
+from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.storage.backends.sql.dialect import Dialect
-from mosaik.storage.stacks import Line, lines_of
+from mosaik.storage.stacks import Line, lines_of, with_origin
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
 
 
 def open_connection(engine: Engine, dialect: Dialect, url: str) -> Connection:
-    """Connect to the database. If an application's event listener raises, name it in the error."""
-    from sqlalchemy.exc import DBAPIError
+    """Connect to the database. If an application's event listener raises, name it in the error.
+
+    Errors of the database and of a missing driver pass through. Any other foreign one becomes
+    `StorageUnavailable`.
+    """
+    from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
     try:
         return engine.connect()
     except Exception as error:  # A listener may raise anything.
         cause = error.orig if isinstance(error, DBAPIError) and error.orig else error
         listener = _listener_in(error)
+        if listener is None and not isinstance(error, SQLAlchemyError | MosaikError | ImportError):
+            # Drivers pass on whatever a wrong argument causes, such as a host that IDNA cannot encode.
+            raise StorageUnavailable(
+                f"the driver cannot connect: {with_origin(error)}; check the URL and its options, or "
+                "the engine's arguments",
+                url=url,
+            ) from error
         if listener is None or (cause is not error and dialect.is_transient(cause)):
             raise
         text = str(cause).partition("\n")[0]

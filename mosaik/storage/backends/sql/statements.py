@@ -3,12 +3,17 @@
 `mosaik.storage.backends.sql.server` explains how.
 """
 
+from typing import Final
+
 from sqlalchemy import Executable, bindparam, exists, func, select, true, update
 from sqlalchemy.sql.expression import SelectBase
 
 from mosaik.storage.backends.sql.dialect import Dialect
 from mosaik.storage.backends.sql_tables import schema
 from mosaik.storage.backends.sql_tables.schema import rows, stores
+
+#: The most segments that one statement deletes. Even if each holds the largest entry, that is 2 GiB.
+SEGMENTS_PER_DELETE: Final = 128
 
 
 class Statements:
@@ -45,6 +50,13 @@ class Statements:
         self.put_meta = dialect.upsert(schema.meta)
         self.delete_meta = schema.delete_meta
         self.delete_segments = schema.delete_segments
+        #: The key that follows the first `SEGMENTS_PER_DELETE` segments of a range, if the range has more.
+        self.next_to_delete = (
+            schema.select_segments_between.with_only_columns(rows.c.first)
+            .order_by(rows.c.first)
+            .offset(SEGMENTS_PER_DELETE)
+            .limit(1)
+        )
 
         lengths = schema.select_segments_from.with_only_columns(
             rows.c.first, func.octet_length(rows.c.entries)

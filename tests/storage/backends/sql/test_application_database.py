@@ -111,6 +111,28 @@ def test_unsupported_engine_is_refused_with_remedy(url: str, remedy: str) -> Non
         engine_url(sa.create_engine(url))
 
 
+def test_engine_whose_hook_raises_is_named_as_the_cause() -> None:
+    engine = sa.create_engine("postgresql+psycopg://app@127.0.0.1/shop")
+
+    @sa.event.listens_for(engine, "do_connect")
+    def fetch_token(*_):
+        raise KeyError("TOKEN")
+
+    with pytest.raises(StorageUnavailable, match="engine cannot connect: KeyError: 'TOKEN'"):
+        open_through(engine, mosaik_store="hook")
+
+
+@pytest.mark.parametrize("subject", ["mariadb"], indirect=True)
+@pytest.mark.parametrize(
+    ("arguments", "remedy"),
+    [({"client_flag": 0}, "FOUND_ROWS"), ({"database": None}, "select no database")],
+)
+def test_pymysql_engine_with_unusable_arguments_is_refused(subject, arguments, remedy) -> None:
+    url = sa.make_url(subject.base).set(drivername=subject.kind.driver, query={})
+    with pytest.raises(ConfigError, match=remedy):
+        open_through(sa.create_engine(url, connect_args=arguments), mosaik_store="arguments")
+
+
 @pytest.mark.slow
 async def test_tools_find_the_store_through_the_data_directory(
     fresh: ServerUnderTest, tmp_path: Path, capsys: pytest.CaptureFixture[str]

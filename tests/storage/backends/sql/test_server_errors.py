@@ -6,11 +6,12 @@ from contextlib import closing, suppress
 
 import pytest
 
-from mosaik.errors import StorageError, StorageFull, StorageLost
+from mosaik.errors import StorageError, StorageFull, StorageLost, StorageUnavailable
 from mosaik.storage import Change, open_storage
 from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
 from mosaik.storage.backends.sql.server import ServerEngine, _unavailable
+from mosaik.storage.registry import probe_storage
 from tests.storage.support import PEER, entries, identity
 
 pytest.importorskip("sqlalchemy")
@@ -51,10 +52,31 @@ def test_mariadb_retries_conflicts_and_outages_but_no_wrong_configuration() -> N
         ("FATAL: canceling authentication due to timeout", True),
         ('FATAL: password authentication failed for user "app"', False),
         ('server at "db" failed: FATAL: database "app" does not exist', False),
+        ('FATAL: unrecognized configuration parameter "serch_path"', False),
+        ('could not parse network address "db": Name or service not known', False),
+        ("could not match 1 host names with 2 hostaddr values", False),
+        ('weak sslmode "prefer" may not be used with sslnegotiation=direct', False),
+        ('Unix-domain socket path "/run/db" is too long (maximum 107 bytes)', False),
     ],
 )
 def test_postgres_judges_failed_connection_by_its_reason_alone(text: str, expected: bool) -> None:
     assert PostgresDialect().is_transient(psycopg.OperationalError(text)) == expected
+
+
+def test_missing_privilege_is_recognized_by_its_code_in_any_language() -> None:
+    is_denied = PostgresDialect().is_denied
+    assert is_denied(psycopg.errors.InsufficientPrivilege("keine Berechtigung für Schema public"))
+    assert not is_denied(psycopg.errors.UndefinedFile("could not open file: permission denied"))
+    assert [code for code in (1062, 1142) if MariaDBDialect().is_denied(ServerError(code))] == [
+        1142
+    ]
+
+
+@pytest.mark.parametrize("scheme", ["postgresql", "mariadb"])
+def test_probe_blames_the_url_for_a_host_that_the_driver_cannot_encode(scheme: str) -> None:
+    with pytest.raises(StorageUnavailable, match="check the URL") as caught:
+        probe_storage(f"{scheme}://app@db..invalid/shop", peer=PEER, data_dir=None)
+    assert not caught.value.is_transient
 
 
 def test_lost_connection_without_an_error_code_is_transient() -> None:
