@@ -11,6 +11,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from mosaik._util.text_files import iter_text
 from mosaik.errors import ConfigError
 from mosaik.storage.url import StorageURL
 
@@ -27,7 +28,8 @@ def read_client_options(path: str, url: StorageURL) -> dict[str, str]:
     """
     where = f"{url}: the option file {path!r}"
     try:
-        text = Path(os.path.expanduser(path)).read_text("utf-8-sig", "surrogateescape")
+        saved = Path(os.path.expanduser(path)).read_bytes()
+        text = "".join(iter_text([saved], errors="surrogateescape"))
     except (OSError, ValueError) as error:
         raise ConfigError(f"{where} cannot be read: {error}; correct defaults_file") from error
     parser = configparser.RawConfigParser(
