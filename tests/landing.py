@@ -37,25 +37,26 @@ LIMITS: Final = {
     "tests/storage/backends/sql/test_server_settings.py::test_killed_server": inf,
     "tests/storage/backends/sql/test_server.py": 4.0,
     "tests/storage/durability/test_crash.py": inf,
-    "tests/testing/storage/test_conformance.py": inf,
+    "tests/testing/storage/test_conformance.py": 8.0,
     "tests/testing/storage/test_race.py": inf,
     # A purge that claims success.
-    "tests/services/purge/test_erasure.py": inf,
+    "tests/services/purge/test_erasure.py": 4.5,
     # Upgrades of mosaik, and a rolling upgrade of an application on real processes.
-    "tests/golden/": inf,
+    "tests/golden/": 5.0,
+    "tests/golden/previous_release/test_rolling_upgrade.py": inf,
     "tests/golden/previous_release/test_rolling_upgrade.py::test_encrypted_upgrade": 1.0,
     "tests/golden/previous_release/test_old_stores.py": 3.0,
     # The rolling upgrade goes both ways too. It does not begin with a group in memory.
     "tests/golden/previous_release/test_commit_hint.py": 1.0,
     "tests/golden/previous_release/test_mixed_group.py": 1.0,
-    "tests/golden/previous_release/test_mixed_group.py::test_upgrade_in_turn": inf,
+    "tests/golden/previous_release/test_mixed_group.py::test_upgrade_in_turn": 13.0,
     "tests/golden/previous_release/test_path_indexes.py": 1.0,
     "tests/storage/test_golden.py": inf,
     "tests/testing/processes/test_versions.py": inf,
     # Any new import of Python's thread pool breaks this.
     "tests/blocking/test_hosts.py::test_nodes_and_clients_work_in_a_thread_that_outlives": inf,
     # The types of the documented `StateMachine`, which `make check` does not see.
-    "tests/docs/test_types.py": inf,
+    "tests/docs/test_types.py": 10.0,
     # The conventions of the source files, which any change can break.
     "tests/test_tidy.py": 10.0,
     # The number of calls that a write and a read take.

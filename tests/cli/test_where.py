@@ -188,7 +188,14 @@ def test_one_text_means_one_value():
     rows = [(each, {"a": each}) for each in values]
     of = (Container("dict", (("str",), ("None", "str"))),)
     for text, expected in {
-        "": None, "null": None, '""': "", '"null"': "null",
-        "=x": "=x", "'=x": "=x", '"=x"': "=x", "''=x": "'=x", '"\'=x"': "'=x",
+        "": None,
+        "null": None,
+        '""': "",
+        '"null"': "null",
+        "=x": "=x",
+        "'=x": "=x",
+        '"=x"': "=x",
+        "''=x": "'=x",
+        '"\'=x"': "'=x",
     }.items():
         assert [key for key, _ in rows_where(rows, [("a", text)], of=of)] == [expected], text
