@@ -46,7 +46,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
     If the log's metadata is corrupt, only ``group`` and ``corruption`` are set.
 
     Attributes:
-        name: The name of a collection, if the data directory is given and has recorded it.
+        name: The group's `GroupReport.name`, if the data directory is given and has recorded it.
         key: An id of the group key, which stays the same when the key is rotated.
         components: The other values from which the group id is derived.
         cluster_id: The cluster id; empty before bootstrap.

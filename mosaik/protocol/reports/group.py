@@ -179,8 +179,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         group: The group id, in hex.
-        name: The name of a collection, or another name that was passed to `GroupKey.derive`, escaped and
-            cut to 64 bytes. Empty for another group.
+        name: The NAME of a `[groups.NAME]` section, the name of a collection, or another name that was
+            passed to `GroupKey.derive`, escaped and cut to 64 bytes. Empty for another group.
         peer: This node's id, in hex.
         machine: The name of the state machine's class.
         time: When the report was built, in seconds since 1970.

@@ -7,7 +7,7 @@ are replaced atomically. `mosaik.storage.data_dir.store_check` compares stores w
 0.13 refuses an entry with a new field, so two things have files of their own, which it ignores: the mark
 of a log that was copied, which is an empty file beside its entry, and the record of an unfinished move.
 
-The name of a collection is also an empty file beside the entry, with the name in hex in its file name. A
+The name of a group is also an empty file beside the entry, with the name in hex in its file name. A
 purge under 0.14 reports every unknown file that is not empty. Only `mosaik log inspect` reads these names.
 
 A third empty file says that the configuration chose the log's store when the log was last opened, and no
@@ -241,11 +241,13 @@ class Manifest:
         return self._path(entry.key, entry.machine).with_suffix(".configured")
 
     def put_name(self, identity: LogIdentity, name: str) -> None:
-        """Record the name of a log's group, of at most 64 bytes.
+        """Record the name of a log's group, of at most 64 bytes, in place of an earlier one.
 
         The record is not synced, because each join writes it again.
         """
         path = self._mark(identity).with_suffix(f".{name.encode().hex()}{_NAME}")
+        if self.name(identity) != name:  # Its section of the configuration may have been renamed.
+            self.remove_name(identity)
         with _translate_errors(path, "written"), self._adding(path.name), suppress(FileExistsError):
             path.touch(0o600, exist_ok=False)
 

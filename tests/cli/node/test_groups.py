@@ -139,6 +139,20 @@ async def test_backup_of_all_groups_restores_with_one_command(path: Path) -> Non
         assert await counter.query(Counter.Value()) == 7
 
 
+async def test_named_group_has_its_current_name_in_the_status_and_the_data_directory(
+    path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = path.read_text()
+    for name in ("locks", "sessions", "config"):
+        path.write_text(text.replace("[groups.locks]", f"[groups.{name}]"))
+        async with Network.from_config(path) as network:
+            default, named = network.join(), network.join(name)
+            await asyncio.gather(default.when().online(), named.when().online())
+            assert [each.name for each in network.monitor().status().groups] == ["", name]
+        assert await asyncio.to_thread(main, ["log", "inspect", "sqlite", "--data-dir=data"]) == 0
+        assert f"{named.id.short} ({name})" in capsys.readouterr().out
+
+
 def test_blocking_node_takes_overrides_and_joins_a_named_group(path: Path) -> None:
     with blocking.Network.from_config(path, data_dir="other") as network:
         with network.join("locks") as group:
