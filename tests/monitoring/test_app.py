@@ -157,7 +157,7 @@ async def test_many_requests_share_one_report(monkeypatch: pytest.MonkeyPatch) -
         for path in ("/status", "/dashboard/data"):
             responses = await asyncio.gather(*(http.get(path) for _ in range(10)))
             assert {each.status_code for each in responses} == {200}
-    assert len(calls) == 2  # One for each path.
+    assert len(calls) == 1  # The paths share it.
 
 
 async def test_report_of_one_group_asks_only_its_members(
@@ -173,9 +173,8 @@ async def test_report_of_one_group_asks_only_its_members(
     async with served_node() as (network, http):
         await members.join(new_group_on(network))
         shown = (await members.start(new_group_on(network))).group
-        for path in ("/dashboard/data", "/status"):
-            response = await http.get(path, params={"group": shown.id.short})
-            assert shown.id.hex() in response.text
+        response = await http.get("/status", params={"group": shown.id.short})
+        assert shown.id.hex() in response.text
         assert asked == {mesh_of(shown).statuses}
 
 

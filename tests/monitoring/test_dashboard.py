@@ -16,15 +16,20 @@ from starlette.routing import Mount
 
 from bench.browser import chromium, find_chromium
 from bench.groups.on_mosaik import enable_monitoring, monitoring_url
-from mosaik import Network
+from mosaik import CommandFailed, Machine, Network, Rejected, command
+from mosaik.errors import StorageUnavailable
 from mosaik.machines import Map, string_map
 from mosaik.monitoring.server import MonitoringServer
+from mosaik.services.status import build
+from mosaik.services.status.problems.catalog import problem
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
 from tests.groups.upgrades.releases import backfill, release
 from tests.monitoring.endpoint import ALONE, MONITORED, WAITING, Vault, new_group_on
 from tests.replica.snapshots.sole_voter import QUICK
 from tests.services.operations.post_office import Office
+from tests.storage.snapshots.s3_server import KEY_ID, s3_url, serve_s3
+from tests.support.fakes import FakeStore
 from tests.support.members import Members, Settings
 
 pytestmark = [
@@ -33,6 +38,18 @@ pytestmark = [
     pytest.mark.skipif(find_chromium() is None, reason="Chromium is not installed"),
 ]
 expect.set_options(timeout=30_000)
+
+LONG_NAME = "reconcile_outstanding_customer_balances_"
+
+
+class Ledger(Machine, name="ledger"):
+    outstanding_customer_balances_by_account: dict[str, int] = {}
+
+    @command
+    def reconcile_outstanding_customer_balances_(self, parts: int) -> None:
+        if parts < 0:
+            raise Rejected("the number of parts is negative")
+        self.outstanding_customer_balances_by_account["a"] = 100 // parts
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -184,16 +201,19 @@ async def test_mounted_page_shows_names_as_text_and_selects_among_groups(
             await server.close()
 
 
-async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_at_a_restart(
+async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_for_a_replay(
     page: Page,
 ) -> None:
-    def report(time: float, applied: int, counts: list[int]) -> dict[str, object]:
+    def report(
+        time: float, applied: int, counts: list[int], *, started: float = 0, online: bool = True
+    ) -> list[object]:
         counters = {"entries_applied": applied, "proposals_rejected": 0, "proposals_unknown": 0}
         histograms = {
             f"{name}_latency": {"bounds": [1, 3], "counts": counts}
             for name in ("commit", "sync", "apply")
         }
-        return {"group": "a", "time": time, "activity": {"counters": counters, **histograms}}
+        activity = {"counters": counters, "commands": {}, **histograms}
+        return [{"group": "a", "time": time, "online": online, "activity": activity}, started]
 
     reports = [
         report(0, 100, [500, 0, 0]),
@@ -201,15 +221,21 @@ async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_at_a_resta
         report(3, 300, [598, 2, 0]),
         report(4, 0, [0, 0, 0]),
         report(5, 7, [0, 0, 1]),
+        # The node restarts between two polls, and replays its log.
+        report(6, 50, [0, 0, 0], started=5.5, online=False),
+        report(7, 9000, [0, 0, 0], started=5.5),
+        report(8, 9005, [0, 0, 0], started=5.5),
     ]
+    gap = [None, None]
+    points = [[100, 2], [0, None], gap, [7, 3], gap, gap, [5, None]]
     script = """async (reports) => {
         const history = new (await import("./dashboard/history.js")).History();
-        reports.forEach((report) => history.add(report));
+        reports.forEach((report) => history.add(...report));
         return history.points.map((point) => [point.applied ?? null, point.commit ?? null]);
     }"""
     async with Network("test", monitoring="127.0.0.1:0") as network:
         await page.goto(f"http://{network.monitoring_address}/")
-        assert await page.evaluate(script, reports) == [[100, 2], [0, None], [None, None], [7, 3]]
+        assert await page.evaluate(script, reports) == points
 
 
 async def test_dashboard_lists_streams_with_their_counts_and_errors(page: Page) -> None:
@@ -224,3 +250,101 @@ async def test_dashboard_lists_streams_with_their_counts_and_errors(page: Page) 
             await page.goto(f"http://{network.monitoring_address}/")
             await expect(page.locator("#streams")).to_contain_text("1 consumer, 1 sent, 0 missed")
             await expect(page.locator("#streams")).to_contain_text("item type differs")
+
+
+async def test_follower_shows_the_failing_command_of_a_group_that_is_not_selected(
+    members: Members, page: Page
+) -> None:
+    leader, follower, _ = await members.form(3, machine=Ledger, consensus={})
+    other = await members.start(new_group_on(follower.network, consensus={"bootstrap_expect": 1}))
+    await page.goto(f"http://{follower.network.monitoring_address}/#{other.group.id.hex()}")
+    health = page.get_by_role("status")
+    await expect(health).to_contain_text("All 2 groups are healthy")
+
+    async def send(parts: int, error: type[Exception]) -> None:
+        with pytest.raises(error):
+            await leader.group.execute(getattr(Ledger, LONG_NAME)(parts))
+
+    for _ in range(3):
+        await send(0, CommandFailed)
+    await expect(health).to_contain_text("1 other group has a problem")
+    link = page.get_by_role("link").filter(has_text=leader.group.id.short)
+    await expect(link).to_contain_text("warning")
+    await link.click()
+    (reported,) = (await leader.group.inspect()).problems
+    await expect(health).to_contain_text(reported.message.replace("`", ""))
+    await expect(page.get_by_text("only the leader measures commits")).to_be_visible()
+
+    await send(0, CommandFailed)
+    await send(-1, Rejected)
+    await expect(page.locator("#throughput dt")).to_have_text(["Log entries", "Failed", "Rejected"])
+
+
+async def test_long_names_wrap_on_a_phone(members: Members, page: Page) -> None:
+    member = await members.start(machine=Ledger)
+    await member.group.execute(getattr(Ledger, LONG_NAME)(1))
+    await page.set_viewport_size({"width": 390, "height": 800})
+    async with member.network.streams().produce(int, name=LONG_NAME, public=True):
+        await page.goto(f"http://{member.network.monitoring_address}/")
+        for card in ("Commands", "State", "Streams"):
+            row = page.get_by_role("region", name=card).locator("dl div", has_text="outstanding")
+            box = await row.locator("dd").bounding_box()
+            assert box is not None
+            assert 100 < box["width"] < 390 - box["x"], card
+        assert await page.evaluate("document.documentElement.scrollWidth") == 390
+
+
+async def test_backup_card_shows_the_recovery_point_on_s3_and_no_key(
+    members: Members, page: Page, tmp_path: Path
+) -> None:
+    (tmp_path / "s3" / "bucket").mkdir(parents=True)
+    with serve_s3(tmp_path / "s3") as endpoint:
+        url = s3_url(endpoint, "bucket/shop")
+        member = await members.start(
+            machine=Vault, storage="sqlite", directory=tmp_path / "data", backup=url
+        )
+        await member.group.execute(Vault.store("a", 10))
+        await page.goto(f"http://{member.network.monitoring_address}/")
+        card = page.get_by_role("region", name="Backup")
+        await expect(card).to_contain_text(f"Recovery pointIndex {member.group.applied} at")
+        await expect(card).to_contain_text(re.compile("Locations3://.*bucket/shop.*Restorable"))
+        await expect(card.locator("dl")).to_have_css("padding-left", "16px")
+        assert not re.search(f"{KEY_ID}|secret", await page.content())
+        await member.stop()
+
+
+async def test_list_has_every_group_and_keeps_the_focus_when_it_is_sorted_again(
+    members: Members, page: Page, tmp_path: Path
+) -> None:
+    first = await members.start(storage=FakeStore, directory=tmp_path)
+    for _ in range(15):
+        await members.start(new_group_on(first.network, storage=FakeStore))
+    failing = members[-1]
+    await page.goto(f"http://{first.network.monitoring_address}/#0123456789")
+    health, links = page.get_by_role("status"), page.locator("#groups").get_by_role("link")
+    await expect(health).to_contain_text("This node does not run that group")
+    await expect(page.locator("#group")).to_be_hidden()
+    await expect(links).to_contain_text([each.id.short for each in members.groups])
+    await expect(links.first.get_by_title("Counter")).to_be_visible()
+
+    await links.nth(3).focus()
+    failing.storage.refuse_open = StorageUnavailable("the disk is gone")
+    failing.storage.fail = lambda _: failing.storage.refuse_open
+    pending = failing.group.execute(Map.Insert("a", "b"))
+    await expect(links.first).to_contain_text(failing.group.id.short)
+    await page.keyboard.press("Enter")
+    await expect(page.locator("#members-note")).to_contain_text(members[3].group.id.short)
+
+    await links.first.click()
+    await expect(page.get_by_role("row").last).to_contain_text("Store unavailable")
+    pending.cancel()
+
+
+async def test_page_shows_every_problem_of_a_group(
+    members: Members, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = await members.start()
+    found = tuple(problem("task_unknown", name=f"task_{number}") for number in range(5))
+    monkeypatch.setattr(build, "find_problems", lambda *_: found)
+    await page.goto(f"http://{member.network.monitoring_address}/")
+    await expect(page.locator(".notice")).to_contain_text([f"task_{n}" for n in range(5)])

@@ -3,8 +3,6 @@
 import { html, svg } from "./dom.js";
 import { clock, counted, shortId } from "./format.js";
 
-/** The most problems that are shown. The node lists the worst first. */
-const MAX_PROBLEMS = 4;
 const ICONS = {
   ok: { name: "OK", path: "M7.5 12.5l3 3 6-7" },
   neutral: { name: "Note", path: "M12 7v.1M12 11.5V17" },
@@ -15,8 +13,15 @@ const ICONS = {
 /** Return the notices for the dashboard's data, worst first. Each has a severity, a message and a remedy. */
 export function noticesOf({ node, groups }) {
   const [group] = node.groups;
-  const notices = [...node.problems, ...(group?.problems ?? [])].slice(0, MAX_PROBLEMS);
-  const others = groups.filter((each) => each.severity && each.group !== group.group);
+  const notices = [...node.problems, ...(group?.problems ?? [])];
+  if (!group && groups.length) {
+    notices.push({
+      severity: "warning",
+      message: "This node does not run that group.",
+      remedy: "The group is closed, or runs on other nodes. Select a group in the list below.",
+    });
+  }
+  const others = groups.filter((each) => each.severity && each.group !== group?.group);
   if (others.length) {
     notices.push({
       severity: others.some((each) => each.severity === "critical") ? "critical" : "warning",

@@ -9,12 +9,15 @@ export class History {
   /** Oldest first. A value is null where it is unknown, which leaves a gap in the chart. */
   points = [];
   #previous = null;
+  #startedAt = null;
 
-  /** Record a report of the group. */
-  add(report) {
+  /** Record a report of the group, from a node that started at the time `startedAt`. */
+  add(report, startedAt) {
     const previous = this.#previous;
+    const isNewProcess = startedAt !== this.#startedAt;
+    this.#startedAt = startedAt;
     if (previous && previous.group !== report.group) this.points = [];
-    if (!previous || previous.group !== report.group || hasRestarted(previous, report)) {
+    if (!previous || previous.group !== report.group || isNewProcess || hasRestarted(previous, report)) {
       this.interrupt();
       this.#previous = report;
       return;
@@ -42,15 +45,24 @@ function pointBetween(previous, report) {
   const rate = (name) => (after.counters[name] - before.counters[name]) / (report.time - previous.time);
   const total = (outcomes) => Object.values(outcomes ?? {}).reduce((sum, value) => sum + value, 0);
   const commandRate = (name) => (total(after.commands[name]) - total(before.commands[name])) / (report.time - previous.time);
+  const outcomeRate = (outcome) => (outcomeCount(after, outcome) - outcomeCount(before, outcome)) / (report.time - previous.time);
+  const unserved = rate("proposals_rejected") + rate("proposals_unknown");
+  // Until it is online, a node applies old entries. Their rate says nothing about the load.
+  if (!previous.online && rate("entries_applied") > 0) return { time: report.time, failed: unserved };
   return {
     time: report.time,
-    commands: new Map(Object.keys(after.commands ?? {}).map((name) => [name, commandRate(name)])),
+    commands: new Map(Object.keys(after.commands).map((name) => [name, commandRate(name)])),
     applied: rate("entries_applied"),
-    failed: rate("proposals_rejected") + rate("proposals_unknown"),
+    failed: unserved + outcomeRate("failed"),
+    rejected: outcomeRate("rejected"),
     commit: percentile(before.commit_latency, after.commit_latency, 0.99),
     sync: percentile(before.sync_latency, after.sync_latency, 0.99),
     apply: percentile(before.apply_latency, after.apply_latency, 0.99),
   };
+}
+
+function outcomeCount(activity, outcome) {
+  return Object.values(activity.commands).reduce((sum, outcomes) => sum + outcomes[outcome], 0);
 }
 
 /** Estimate a percentile of the observations between two states of a histogram, as Prometheus does. */

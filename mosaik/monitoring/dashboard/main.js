@@ -12,8 +12,6 @@ const POLL_INTERVAL = 1000;
 const HIDDEN_POLL_INTERVAL = 5000;
 /** Milliseconds after which the node counts as not answering. */
 const POLL_TIMEOUT = 4000;
-/** The most groups that are listed. The filter finds the others. */
-const MAX_LISTED = 12;
 
 const element = (id) => document.getElementById(id);
 const activity = new History();
@@ -22,6 +20,7 @@ const charts = [
     series: [
       { key: "applied", label: "Log entries", tone: "accent", isMain: true },
       { key: "failed", label: "Failed", tone: "amber" },
+      { key: "rejected", label: "Rejected", tone: "teal" },
     ],
     formatValue: count,
     formatTick: compact,
@@ -55,7 +54,9 @@ async function fetchData() {
 }
 
 async function poll() {
+  const fragment = location.hash;
   const answer = await fetchData();
+  if (location.hash !== fragment) return poll(); // The answer is about another group.
   document.body.classList.toggle("stale", !answer);
   if (!answer) {
     activity.interrupt();
@@ -82,19 +83,28 @@ function showNotices(notices) {
 }
 
 function showGroupList() {
-  element("groups").hidden = data.groups.length < 2;
-  const matching = views.matchingGroups(data.groups, element("groups-filter").value);
-  const listed = matching.slice(0, MAX_LISTED);
+  const selected = data.node.groups[0]?.group;
+  element("groups").hidden = data.groups.every((each) => each.group === selected);
+  const listed = views.matchingGroups(data.groups, element("groups-filter").value);
   const total = counted(data.groups.length, "group");
   update(element("groups-count"), listed.length < data.groups.length ? `${listed.length} of ${total}` : total);
-  update(element("groups-list"), listed.map((each) => views.groupLinkView(each, data.node.groups[0].group)));
+  const list = element("groups-list");
+  const focused = list.querySelector(":focus");
+  const target = focused?.hash;
+  update(list, listed.map((each) => views.groupLinkView(each, selected)));
+  // The links are updated in place, so in a new order the focused one leads to another group.
+  if (focused?.hash !== target) {
+    focused.blur();
+    list.querySelector(`[href="${target}"]`)?.focus({ preventScroll: true });
+  }
 }
 
 function showGroup(group) {
-  activity.add(group);
+  activity.add(group, data.node.started_at);
   update(element("figures"), views.figuresView(group));
   update(element("members-note"), `of the ${group.name || group.machine} group ${shortId(group.group)}`);
-  update(element("members"), views.membersView(group));
+  update(element("members"), views.membersView(group, data.disabled_by));
+  element("latency-note").hidden = group.role === "leader";
   update(element("commands-note"), `machine version ${group.machine_version} is in force`);
   update(element("commands"), views.commandsView(group, activity.points.at(-1)));
   element("sweeps").hidden = !group.sweeps.length;

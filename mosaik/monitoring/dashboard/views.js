@@ -43,7 +43,7 @@ export function groupLinkView({ group, machine, name, role, severity }, selected
       "a",
       { href: `#${group}`, "aria-current": group === selected && "true" },
       html("span", { class: `id dot ${severity ?? "ok"}` }, shortId(group)),
-      html("span", { class: "machine" }, name || machine),
+      html("span", { class: "machine", title: name ? `${name} (${machine})` : machine }, name || machine),
       html("span", { class: "muted" }, severity ?? role),
     ),
   );
@@ -58,14 +58,15 @@ export function figuresView(group) {
   const leases = group.leases === null ? "" : `, ${counted(group.leases, "lease")}`;
   const failed = group.activity.counters.commands_failed;
   const names = Object.keys(group.client_names);
-  const clients = names.length ? `; ${names.slice(0, 3).join(", ")}${names.length > 3 ? ", …" : ""}` : "";
+  const some = `; ${names.slice(0, 3).join(", ")}${names.length > 3 ? ", …" : ""}`;
+  const clients = names.length > 0 && html("span", { title: names.join(", ") }, some);
   return [
     figure("Leader", leader ?? "None", `this node: ${group.role}`, !leader && "critical"),
     figure("Voters connected", `${connected} of ${voters.length}`, voters.length ? `the quorum is ${quorum}` : "not a member yet", votersTone),
     figure("Term", count(group.term), `${counted(group.activity.counters.leader_changes, "leader")} seen`),
     figure("Commit index", count(group.commit_index), `${count(Math.max(group.commit_index - group.applied, 0))} not yet applied`),
     figure("Pending commands", count(group.pending), failed ? `${count(failed)} failed with an exception` : "through this node", failed > 0 && "warning"),
-    figure("Clients", count(group.clients), counted(group.watchers, "watcher") + leases + clients),
+    figure("Clients", count(group.clients), [counted(group.watchers, "watcher"), leases, clients]),
   ];
 }
 
@@ -79,12 +80,13 @@ function figure(name, value, detail, tone = false) {
   );
 }
 
-export function membersView(group) {
+/** `disabledBy` is the code of the problem that keeps this node from storing entries, or null. */
+export function membersView(group, disabledBy) {
   if (!group.members.length) {
     return html("tr", {}, html("td", { colspan: 8, class: "muted" }, "This node knows no members yet."));
   }
   return group.members.map((member) => {
-    const [state, stateTone] = stateOf(member, group);
+    const [state, stateTone] = stateOf(member, group, disabledBy);
     const role = member.is_leader ? "Leader" : capitalized(member.role);
     const machine = member.machine_version && html("span", { class: "muted" }, ` machine v${member.machine_version}`);
     const size = member.log_bytes !== null && html("span", { class: "muted" }, ` ${bytes(member.log_bytes)}`);
@@ -110,7 +112,8 @@ export function membersView(group) {
   });
 }
 
-function stateOf(member, group) {
+function stateOf(member, group, disabledBy) {
+  if (disabledBy && member.peer === group.peer) return [capitalized(disabledBy.replaceAll("_", " ")), "critical"];
   if (member.is_foreign) return ["Other cluster", "critical"];
   if (!member.bonded) return ["Unreachable", "critical"];
   const problem = group.problems.find((each) => each.peer === member.peer);
