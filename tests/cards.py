@@ -143,7 +143,7 @@ def _format_verdict(verdict: GuaranteeVerdict) -> str:
 
 
 def _notes(name: str, card: ReportCard) -> Iterator[str]:
-    """Yield one note per reason why rules of a claimed guarantee failed or were not verified."""
+    """Yield one note per reason why claimed rules failed or were not verified, and the refusals to open."""
     by_reason: dict[str, list[str]] = {}
     for result in card.results:
         claimed = result.guarantee is Guarantee.FUNCTIONAL or result.guarantee in card.claims
@@ -151,6 +151,9 @@ def _notes(name: str, card: ReportCard) -> Iterator[str]:
         if result.outcome in problems and claimed:
             detail = result.detail.partition("\n")[0]
             by_reason.setdefault(f"{result.outcome}: {detail}", []).append(result.rule)
+        if result.refusals:
+            reason = f"refused to open in {result.refusals} of {result.crash_states} crash states"
+            by_reason.setdefault(reason, []).append(result.rule)
     for reason, ids in by_reason.items():
         yield f"- `{name}`, {', '.join(ids)}, {reason}"
 

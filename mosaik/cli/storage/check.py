@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import textwrap
-from collections import Counter
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,10 +22,9 @@ from mosaik.storage.stacks import origin_of
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
-    from mosaik.testing.storage import ReportCard, Rule, RuleResult
+    from mosaik.testing.storage import Rule
 
 
-_WIDTH: Final = 96
 #: The exit status if nothing failed, but a declared guarantee was not verified.
 _NOT_VERIFIED: Final = 7
 #: The rules of ``--quick``: those that new stores fail most often, and that take at most seconds.
@@ -104,6 +101,7 @@ def check(
     Exits with status 1 if the backend fails, and 7 if a guarantee that it declares is neither
     verified nor waived. That includes one whose rules --quick or --only left out.
     """
+    from mosaik.cli.storage.card import card_lines
     from mosaik.cli.storage.check_bucket import check_bucket
     from mosaik.testing import postgres_server
     from mosaik.testing.storage import BackendOnServer, BackendUnderTest, Guarantee, check_backend
@@ -162,7 +160,7 @@ def check(
         }
         echo(json.dumps(msgspec.to_builtins(card) | summary, indent=2, default=str))
     else:
-        print_lines(_lines(card))
+        print_lines(card_lines(card))
     if not card.passed:
         raise click.exceptions.Exit(1 if card.failed else _NOT_VERIFIED)
 
@@ -216,87 +214,3 @@ def _select_rules(only: Sequence[str]) -> Sequence[Rule]:
             )
         selected.update(matches)
     return [each for each in rules() if each in selected or not only]
-
-
-def _explanations(card: ReportCard) -> Generator[str]:
-    """Yield the lines that explain why rules did not pass. Rules with the same reason share one explanation.
-
-    The rules that failed come last.
-    """
-    from mosaik.testing.storage import RuleOutcome
-    from mosaik.testing.storage.report_card import NOT_SELECTED
-
-    order = (RuleOutcome.NOT_APPLICABLE, RuleOutcome.NOT_VERIFIED, RuleOutcome.FAILED)
-    by_reason: dict[str, dict[RuleOutcome, list[RuleResult]]] = {}
-    for outcome in order:
-        for each in card.results:
-            if each.outcome is outcome and each.detail != NOT_SELECTED:
-                by_reason.setdefault(each.detail, {}).setdefault(outcome, []).append(each)
-    for reason, by_outcome in by_reason.items():
-        yield ""
-        for outcome, results in by_outcome.items():
-            if outcome is RuleOutcome.FAILED or len(results) == 1:
-                yield from (f"{outcome}: {each.rule} · {each.statement}" for each in results)
-            else:
-                yield f"{outcome}: {', '.join(each.rule for each in results)}"
-        for line in reason.splitlines():
-            yield from _indented(line)
-
-
-def _indented(text: str) -> list[str]:
-    lines = textwrap.wrap(text, _WIDTH - 2, break_on_hyphens=False, break_long_words=False)
-    return [f"  {line}" for line in lines]
-
-
-def _lines(card: ReportCard) -> Generator[str]:
-    from mosaik.testing.storage import Guarantee, GuaranteeVerdict, RuleOutcome
-    from mosaik.testing.storage.report_card import NOT_SELECTED
-
-    yield f"{card.url} · {card.engine}"
-    yield ""
-    for guarantee in Guarantee:
-        tally = Counter(
-            "not run" if each.detail == NOT_SELECTED else each.outcome
-            for each in card.results
-            if each.guarantee is guarantee
-        )
-        kinds = [*RuleOutcome, "not run"]
-        summary = ", ".join(f"{tally[kind]} {kind}" for kind in kinds if tally[kind])
-        if crash_states := sum(
-            each.crash_states for each in card.results if each.guarantee is guarantee
-        ):
-            summary += f"; {crash_states:,} crash states tested"
-        yield f"{guarantee:<22}{card.verdicts[guarantee]:<14}{summary}"
-    if card.not_run:
-        yield ""
-        yield f"not run: {len(card.not_run)} of {len(card.results)} rules"
-        yield from _indented(", ".join(card.not_run))
-    yield from _explanations(card)
-    yield ""
-    for guarantee, verdict in card.verdicts.items():
-        if verdict is GuaranteeVerdict.CLAIM_MISSING:
-            yield f"The store passes every {guarantee} rule, so it may declare that capability."
-        elif verdict is GuaranteeVerdict.NOT_CLAIMED:
-            yield f"{guarantee} is not declared, so its failed rules need no action."
-        elif verdict is GuaranteeVerdict.FAILED:
-            is_required = guarantee in {Guarantee.FUNCTIONAL, Guarantee.KILL_SAFE}
-            otherwise = "use another database" if is_required else "do not declare that capability"
-            yield f"{guarantee} has failed. Fix the store or its settings, or {otherwise}."
-    is_unsynced = any(
-        it.rule == "POWER-01" and it.outcome is RuleOutcome.FAILED for it in card.results
-    )
-    if is_unsynced and card.verdicts[Guarantee.POWER_SAFE] is GuaranteeVerdict.FAILED:
-        # The other rules that fail for this reason describe only its consequences.
-        yield "Start with POWER-01: write() returns before its data is synced."
-        yield "A power failure can therefore lose acknowledged commands."
-    if card.failed:
-        yield "To repeat one rule, pass its id to --only."
-    if not card.not_run:
-        for guarantee in card.unverified:
-            yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."
-    elif not card.failed:
-        yield "No declared guarantee has failed so far. Run all rules to verify them."
-    if card.passed:
-        yield "The kit does not test what a store does on a timer, or after a call has stalled."
-        yield "Nor does it test larger sizes than its rules name, such as a log of gigabytes."
-        yield "The store has passed."

@@ -57,6 +57,7 @@ class RuleContext:
     Attributes:
         directory: The directory of the default store.
         crash_states: The number of crash states that the rule has checked so far.
+        refusals: The store's error for each of those in which it refused to open, where the rule allows that.
     """
 
     def __init__(self, backend: BackendUnderTest, *, seed: int = 0, thorough: bool = False) -> None:
@@ -64,6 +65,7 @@ class RuleContext:
         self.seed = seed
         self.thorough = thorough
         self.crash_states = 0
+        self.refusals: list[str] = []
         self._scratch = tempfile.TemporaryDirectory(prefix="mosaik-kit-")
         self.directory = Path(self._scratch.name).resolve() / "default"
         self.directory.mkdir(mode=0o700)

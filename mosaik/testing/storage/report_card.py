@@ -69,6 +69,8 @@ class RuleResult(msgspec.Struct, frozen=True):
         detail: The reason for any outcome other than `PASSED`.
         seconds: The running time.
         crash_states: The number of simulated power failures that were checked.
+        refusals: The number of those after which the store refused to open, where the rule allows that.
+        first_refusal: The first such power failure, and the store's error.
     """
 
     rule: str
@@ -78,6 +80,8 @@ class RuleResult(msgspec.Struct, frozen=True):
     detail: str = ""
     seconds: float = 0.0
     crash_states: int = 0
+    refusals: int = 0
+    first_refusal: str = ""
 
 
 class ReportCard(msgspec.Struct, frozen=True):
@@ -172,12 +176,13 @@ def run_rule(
     """
     started = time.monotonic()
     outcome, detail, crash_states = RuleOutcome.PASSED, "", 0
+    refusals: list[str] = []
     try:
         with ending_hangs(), RuleContext(backend, seed=seed, thorough=thorough) as context:
             try:
                 rule.check(context)
             finally:
-                crash_states = context.crash_states
+                crash_states, refusals = context.crash_states, context.refusals
     except NotApplicable as reason:
         outcome, detail = RuleOutcome.NOT_APPLICABLE, str(reason)
     except NotVerifiable as reason:
@@ -186,9 +191,16 @@ def run_rule(
         raise
     except BaseException as error:  # noqa: BLE001  # some drivers' errors are not an Exception
         outcome, detail = RuleOutcome.FAILED, describe_error(error)
-    seconds = time.monotonic() - started
     return RuleResult(
-        rule.id, rule.statement, rule.guarantee, outcome, detail, round(seconds, 3), crash_states
+        rule.id,
+        rule.statement,
+        rule.guarantee,
+        outcome,
+        detail,
+        seconds=round(time.monotonic() - started, 3),
+        crash_states=crash_states,
+        refusals=len(refusals),
+        first_refusal=refusals[0] if refusals else "",
     )
 
 

@@ -191,6 +191,61 @@ def test_check_with_failed_rules_ends_with_a_pass_only_if_their_guarantee_is_not
     assert ("Start with POWER-01: write() returns before its data" in out) is not has_passed
 
 
+def card_with(capsys, monkeypatch, changes):
+    """Return the lines of a card on which every rule passes, but for these fields by rule id."""
+
+    def run_rule(rule, *_, **__):
+        fields = {"outcome": RuleOutcome.PASSED} | changes.get(rule.id, {})
+        return RuleResult(rule.id, "", rule.guarantee, **fields)
+
+    monkeypatch.setattr(report_card, "run_rule", run_rule)
+    main(["storage", "check", "sqlite"])
+    return capsys.readouterr().out.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("details", "diagnosis"),
+    [
+        (
+            {"KILL-01": "lost", "POWER-01": "unsynced", "POWER-03": "lost"},
+            "Start with POWER-01: write() returns before its data is synced.",
+        ),
+        (
+            {
+                "POWER-02": "step 1\nMissing: fsync of the directory {dir}",
+                "POWER-03": "lost\nMissing: fsync of the file {dir}/a, fsync of the directory {dir}",
+            },
+            "Start with POWER-02: one cause fails 2 rules. The store omits the fsync of the directory {dir}.",
+        ),
+        (
+            {
+                "LOG-02": "another\n  at /my.py:3 in read",
+                "LOG-05": "too large\n  at /my.py:7 in write",
+                "POWER-05": "step 3: too large (ValueError at /my.py:7)",
+            },
+            "Start with LOG-05: one cause fails 2 rules. The store raises an error or hangs at /my.py:7.",
+        ),
+        (
+            {"LOG-02": "no entry", "LOG-05": "no entry"},
+            "Start with LOG-02: one cause fails 2 rules. no entry The rules are LOG-02, LOG-05.",
+        ),
+        ({"LOG-02": "one", "LOG-05": "another"}, "functional failed"),
+    ],
+)
+def test_card_leads_with_the_cause_of_several_failures(capsys, monkeypatch, details, diagnosis):
+    failed = {id_: {"outcome": RuleOutcome.FAILED, "detail": it} for id_, it in details.items()}
+    lines = card_with(capsys, monkeypatch, failed)
+    assert " ".join(" ".join(lines[2:]).split()).startswith(diagnosis)
+
+
+def test_card_does_not_say_verified_if_the_store_refused_to_open(capsys, monkeypatch):
+    refused = {"crash_states": 30, "refusals": 12, "first_refusal": "the record is empty"}
+    lines = card_with(capsys, monkeypatch, {"POWER-04": refused})
+    assert re.fullmatch("power-safe +with refusals .*tested, refused to open in 12", lines[4])
+    assert "  the record is empty" in lines
+    assert "The store has passed, but refused to open in 12 crash states." in lines
+
+
 def test_check_prints_shared_reason_once(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

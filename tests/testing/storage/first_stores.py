@@ -78,6 +78,30 @@ class EightHexDigitKeys(SortedKeys):
         return b"%08x" % index
 
 
+class KeepsCacheAtLargeBatch(SortedKeys):
+    """A batch that is too large for the cache leaves the entries that it has replaced there."""
+
+    def __init__(self, _path: str = "") -> None:
+        super().__init__()
+        self.cache: dict[int, bytes] = {}
+
+    def is_large(self, batch: Batch) -> bool:
+        return sum(len(data) for _, data in batch.entries) > 4 << 20
+
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        return [(index, self.cache.get(index, data)) for index, data in super().read(first, last)]
+
+    def write(self, batch: Batch) -> None:
+        super().write(batch)
+        if not self.is_large(batch):
+            self.cache.update(batch.entries)
+
+
+class KeepsCacheAtLongBatch(KeepsCacheAtLargeBatch):
+    def is_large(self, batch: Batch) -> bool:
+        return len(batch.entries) > 1000
+
+
 class Raises(Journal):
     """Passes the self-test, and goes wrong at a log's first entry."""
 

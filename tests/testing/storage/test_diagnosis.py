@@ -222,3 +222,16 @@ def test_space_rule_waits_for_background_work(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(space, "_stored_bytes", stored_bytes)
     assert run(NeverSyncs, "SPACE-01").outcome is RuleOutcome.PASSED
+
+
+@pytest.mark.parametrize(
+    ("store", "batch"),
+    [
+        (stores.KeepsCacheAtLargeBatch, "20 of 250,000 bytes"),
+        (stores.KeepsCacheAtLongBatch, "1,100 of 16 bytes"),
+    ],
+)
+def test_stale_cache_after_large_replacement_fails_and_names_the_batch(store, batch):
+    result = run(store, "LOG-07")
+    assert result.outcome is RuleOutcome.FAILED
+    assert f"replaced 15 small entries with {batch}" in result.detail

@@ -76,6 +76,13 @@ def test_store_that_syncs_passes_power_rule(store: type[Any], id_: str) -> None:
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
+def test_power_rule_counts_the_crash_states_in_which_the_store_refuses_to_open():
+    result = run(stores.TakesZerosForRecord, "POWER-04")
+    assert result.outcome is RuleOutcome.PASSED, result.detail
+    assert 0 < result.refusals < result.crash_states
+    assert re.search("^power lost .*the record is empty", result.first_refusal)
+
+
 def test_power_rule_tries_the_state_between_two_renames() -> None:
     result = run(stores.MovesOldFileAway, "POWER-07")
     assert result.outcome is RuleOutcome.FAILED, result.detail

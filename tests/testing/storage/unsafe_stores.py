@@ -232,6 +232,16 @@ class TrustsBothEnds(Journal):
             os.abort()
 
 
+class TakesZerosForRecord(Journal):
+    """A checksum of no bytes is often 0, so the zeros at the end of a torn file reach the decoder."""
+
+    def replay(self, path: Path) -> None:
+        content = path.read_bytes()
+        super().replay(path)
+        if content[path.stat().st_size :].startswith(bytes(_HEAD.size)):
+            raise ValueError("the record is empty")
+
+
 class RotatesByRename(Journal):
     """etcd's WAL: the next segment is prepared under another name. Here the rename is not synced."""
 

@@ -108,7 +108,7 @@ def sizes(context: RuleContext) -> None:
 @rule("LOG-07")
 def truncate(context: RuleContext) -> None:
     """`truncate` removes exactly the entries at and after its index, and new entries can replace
-    them.
+    them, also in a batch of 1,100 entries or 5 MB.
     """
     log, expected = context.open_log(), make_entries(200, size=900)
     log.append(expected)
@@ -123,6 +123,28 @@ def truncate(context: RuleContext) -> None:
         assert_entries(log, expected, f"after appending new entries at {at}")
     log.truncate(0)
     assert_entries(log, [], "after truncate(0)")
+    for count, size in ((1_100, 16), (20, 250_000)):
+        _check_large_replacement(log, count, size)
+
+
+def _check_large_replacement(log: GroupLog[Any], count: int, size: int) -> None:
+    """Replace small entries in one large batch, which may take another path, such as past a cache."""
+    start, term = log.last_id, log.last_id.term + 1
+    log.write(WriteBatch(reset_to=start))
+    small = make_entries(20, start, term=term)
+    log.append(small)
+    assert_entries(log, small, "after appending small entries", start)  # A read may fill the cache.
+    large = make_entries(count, last_id_of(small[:5]), term=term + 1, size=size)
+    when = f"after one batch replaced 15 small entries with {count:,} of {size:,} bytes each"
+    try:
+        log.write(WriteBatch(truncate_from=large[0].index, entries=large))
+        assert_entries(log, [*small[:5], *large], when, start)
+        for entry in large[:15]:
+            if (observed := log.get(entry.index)) is None or observed.sealed != entry.sealed:
+                raise RuleViolation(f"{when}: get({entry.index}) did not return the new entry")
+    except StorageError as error:
+        error.add_note(f"That was {when}.")
+        raise
 
 
 @rule("LOG-09")
