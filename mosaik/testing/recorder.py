@@ -9,6 +9,7 @@ from mosaik.client import Client
 from mosaik.errors import CommandFailed, MosaikError, Offline, Rejected
 from mosaik.groups import Group
 from mosaik.testing.linearizability import History
+from mosaik.testing.linearizability.history import Scope
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import NotRunning, RequestFailed
 from mosaik.testing.report.timeline import begin_call
@@ -47,6 +48,7 @@ class Recorder:
         key_of: Returns the key that an operation acts on. Operations on different keys must be
             independent, because each key is checked separately. The default is the operation's
             `key` attribute. If no operation has one, the state machine is checked as a whole.
+            If only some have one, a check of linearizability raises `ValueError`.
 
     Attributes:
         history: The recorded operations, for `assert_linearizable`.
@@ -57,8 +59,7 @@ class Recorder:
     def __init__(self, key_of: Callable[[Any], Hashable] | None = None) -> None:
         self.history: Final = History()
         self.acknowledged: Final[list[AcknowledgedCommand]] = []
-        self._key_of: Final = key_of or self._default_key
-        self._keyed: bool | None = None
+        self._key_of: Final = key_of or _default_key
 
     async def execute(self, target: _Target, command: Any, *, client: Hashable = None) -> Any:
         """Execute a command and record its outcome.
@@ -73,7 +74,6 @@ class Recorder:
 
         Raises:
             MosaikError: The target's error, re-raised after it has been recorded.
-            ValueError: Some operations have a `key` attribute and others do not. Pass `key_of`.
         """
         command = deepcopy(command)
         operation_id = self.history.begin(self._key_of(command), command, client=client)
@@ -106,7 +106,6 @@ class Recorder:
 
         Raises:
             MosaikError: The target's error. A failed query has no effect, so it is not recorded.
-            ValueError: Some operations have a `key` attribute and others do not. Pass `key_of`.
         """
         query = deepcopy(query)
         operation_id = self.history.begin(self._key_of(query), query, client=client)
@@ -121,16 +120,9 @@ class Recorder:
         self.history.end(operation_id, call.result)
         return result
 
-    def _default_key(self, operation: Any) -> Hashable:
-        keyed = hasattr(operation, "key")
-        if self._keyed not in {None, keyed}:
-            raise ValueError(
-                f"{operation} has {'a' if keyed else 'no'} key, unlike the earlier "
-                "operations, so they cannot be checked per key. Create the Recorder with "
-                "key_of=, a function that returns the key of each operation."
-            )
-        self._keyed = keyed
-        return operation.key if keyed else None
+
+def _default_key(operation: Any) -> Hashable:
+    return getattr(operation, "key", Scope.WHOLE_MACHINE)
 
 
 def _was_rejected(error: BaseException) -> bool:

@@ -115,17 +115,26 @@ async def test_recorder_uses_key_of_and_defaults_to_no_key() -> None:
     assert recorder.history.operations()[0].key == "c"
     recorder = Recorder()
     await recorder.execute(FakeNode((1, 0)), Map.Clear())
-    assert recorder.history.operations()[0].key is None
+    assert repr(recorder.history.operations()[0].key) == "the whole machine"
 
 
-async def test_recorder_rejects_mix_of_keyed_and_keyless_operations() -> None:
+@pytest.mark.parametrize("commands", [(SET, Map.Clear()), (Map.Clear(), SET)])
+async def test_mix_of_keyed_and_keyless_operations_fails_only_linearizability_check(commands):
     """A keyless operation may change any key, which a per-key check would miss."""
-    for first, then, which in ((SET, Map.Clear(), "no key"), (Map.Clear(), SET, "a key")):
-        recorder = Recorder()
-        await recorder.execute(FakeNode((1, None)), first)
-        with pytest.raises(ValueError, match=f"has {which}, unlike the earlier operations"):
-            await recorder.execute(FakeNode((2, None)), then)
-        assert len(recorder.history) == 1
+    recorder = Recorder()
+    for index, command in enumerate(commands, 1):
+        await recorder.execute(FakeNode((index, None)), command)
+    assert tuple(each.command for each in recorder.acknowledged) == commands
+    with pytest.raises(ValueError, match=r"colour.* has a key and .*Clear.* has none.*key_of="):
+        assert_linearizable(recorder.history.operations())
+
+
+async def test_rejected_keyless_command_does_not_prevent_linearizability_check():
+    recorder = Recorder()
+    with pytest.raises(CommandFailed):
+        await recorder.execute(FakeNode(CommandFailed("KeyError: 1")), Map.Clear())
+    await recorder.execute(FakeNode((1, None)), SET)
+    assert_linearizable(recorder.history)
 
 
 async def test_recorded_nan_is_linearizable() -> None:

@@ -44,7 +44,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from mosaik.testing.linearizability.history import UNKNOWN, Operation
+from mosaik.testing.linearizability.history import UNKNOWN, Operation, Scope
 from mosaik.testing.linearizability.model import ILLEGAL, MapModel, Model
 
 #: The maximum number of operations in each list of a failure message.
@@ -123,7 +123,7 @@ def assert_linearizable(history: Iterable[Operation], model: Model[Any] = _MAP) 
         NotLinearizable: The history is not linearizable. The message shows a counterexample.
         Vacuous: No operation in the history completed.
         Undecided: The search reached its step limit.
-        ValueError: An operation ended before it began.
+        ValueError: An operation ended before it began, or a `Recorder` found a key in only some operations.
         TypeError: The model breaks the contract of `Model`.
     """
     operations = list(history)
@@ -150,7 +150,7 @@ def check_linearizable(history: Iterable[Operation], model: Model[Any] = _MAP) -
 
     Raises:
         Undecided: The search reached its step limit for some key, and no other key was refuted.
-        ValueError: An operation ended before it began.
+        ValueError: An operation ended before it began, or a `Recorder` found a key in only some operations.
         TypeError: The model rejects the output `UNKNOWN`, or its states are not hashable.
     """
     by_key: defaultdict[Hashable, list[Operation]] = defaultdict(list)
@@ -160,6 +160,14 @@ def check_linearizable(history: Iterable[Operation], model: Model[Any] = _MAP) -
         if operation.ended is None:
             operation = operation._replace(output=UNKNOWN)  # noqa: PLW2901  # an open operation has no output
         by_key[operation.key].append(operation)
+    if Scope.WHOLE_MACHINE in by_key and len(by_key) > 1:
+        keyless = by_key.pop(Scope.WHOLE_MACHINE)[0]
+        keyed = next(iter(by_key.values()))[0]
+        raise ValueError(
+            f"{keyed.input} has a key and {keyless.input} has none, so the operations cannot be "
+            "checked per key. Create the Recorder with key_of=, a function that returns the key of "
+            "each operation. To check the machine as a whole, pass key_of=lambda _: None"
+        )
     for budget in _budgets():
         for key, operations in list(by_key.items()):
             try:

@@ -1,6 +1,7 @@
 """The record of what clients requested and observed."""
 
 from collections.abc import Hashable, Iterator
+from enum import Enum
 from typing import Any, Final, NamedTuple
 
 
@@ -18,6 +19,15 @@ class Unknown:
 
 
 UNKNOWN: Final = Unknown()
+
+
+class Scope(Enum):
+    """What stands in for the key of an operation that has none, and so may act on any key."""
+
+    WHOLE_MACHINE = "the whole machine"
+
+    def __repr__(self) -> str:
+        return self.value
 
 
 class Operation(NamedTuple):
