@@ -286,23 +286,13 @@ def test_deploy_waits_for_the_commands_handler_and_tells_why_it_is_refused(
         assert result.result().outcome is Outcome.UNKNOWN
 
 
-@pytest.mark.slow
-@needs_linux("/proc")
-def test_reload_fails_if_sighup_kills_the_command(service: Service) -> None:
-    impatient = "from mosaik.cli.node.host import supervisor; supervisor._HANDLER_TIMEOUT = 0"
-    service.start(*WITH_SERVER, program=["-c", impatient + HASTY])
-    assert service.becomes_ready()
-    until((service.root / "inherited").exists, TIMEOUT)
-    result = ask_node(service.root / "data", TIMEOUT)
-    assert (result.outcome, "does not handle SIGHUP" in result.message) == (Outcome.FAILED, True)
-    # systemd would take a death by SIGHUP for success, and not restart the node.
-    assert service.process.wait(TIMEOUT) == 128 + signal.SIGHUP
-
-
-#: A server that keeps the disposition that `nohup` gave it, as uvicorn does with one worker.
-DEAF = """
+#: A server that does something with SIGHUP. uvicorn with one worker keeps the disposition that it inherits.
+DISPOSED = """
 import pathlib, signal, time
-signal.signal(signal.SIGHUP, signal.SIG_IGN)
+def die(*_):
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGHUP)
+signal.signal(signal.SIGHUP, {})
 pathlib.Path("listens").touch()
 time.sleep(600)
 """
@@ -310,13 +300,40 @@ time.sleep(600)
 
 @pytest.mark.slow
 @needs_linux("/proc")
+def test_deploy_is_refused_first_if_sighup_would_kill_the_command(service):
+    (service.root / "mosaik.toml").write_text(SOLE)
+    impatient = "from mosaik.cli.node.host import supervisor; supervisor._HANDLER_TIMEOUT = 0"
+    command = ("--", sys.executable, "-c", DISPOSED.format("signal.SIG_DFL"))
+    service.start(*command, program=["-c", impatient + HASTY])
+    assert service.becomes_ready()
+    until((service.root / "listens").exists, TIMEOUT)
+    for code in (SHOP, SHOP + "    extra: int = 0\n"):
+        (service.root / "shop.py").write_text(code)
+        result = ask_node(service.root / "data", TIMEOUT)
+        assert (result.outcome, "not handle SIGHUP" in result.message) == (Outcome.REFUSED, True)
+    assert service.log.count("the member is process") == 1
+    assert service.process.poll() is None
+
+
+@pytest.mark.slow
+@needs_linux("/proc")
 def test_reload_fails_if_the_command_ignores_sighup(service: Service) -> None:
-    service.start("--", sys.executable, "-c", DEAF)
+    service.start("--", sys.executable, "-c", DISPOSED.format("signal.SIG_IGN"))
     assert service.becomes_ready()
     until((service.root / "listens").exists, TIMEOUT)
     result = ask_node(service.root / "data", TIMEOUT)
     assert (result.outcome, "ignores SIGHUP" in result.message) == (Outcome.FAILED, True)
     assert service.process.poll() is None
+
+
+@pytest.mark.slow
+def test_node_fails_if_the_command_dies_of_the_sighup_that_it_handles(service):
+    service.start("--", sys.executable, "-c", DISPOSED.format("die"))
+    assert service.becomes_ready()
+    until((service.root / "listens").exists, TIMEOUT)
+    assert not ask_node(service.root / "data", TIMEOUT).is_success
+    # systemd would take a death by SIGHUP for success, and not restart the node.
+    assert service.process.wait(TIMEOUT) == 128 + signal.SIGHUP
 
 
 #: A server that gives up soon after SIGHUP, as gunicorn does if its new workers cannot start.

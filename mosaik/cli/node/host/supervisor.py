@@ -18,6 +18,8 @@ supervisor is killed, each child's `ProcessTree` ends that child.
 A deploy has four steps, and only one deploy runs at a time:
 
 1. The member reloads its keys, and says whether its code differs from the files. If not, step 4 follows.
+   If the command would die of SIGHUP, the deploy is refused here. A command that has just
+   started gets some time to install its handler.
 2. A successor starts beside it, imports the new code, and compares it with what the group has recorded.
    If it exits, the deploy ends, and nothing has changed.
 3. The member stops, and the successor opens the data directory. So the code that was checked is the code
@@ -25,8 +27,7 @@ A deploy has four steps, and only one deploy runs at a time:
 4. The command gets SIGHUP, unless an edit has caused the deploy. A development server notices edits
    itself, and would die of the signal. If another deploy is waiting, the signal waits for that one,
    because the workers would load its files before they have been checked. So do the callers of
-   ``mosaik reload``. The signal also waits for a command that has just started and has no handler yet.
-   Those callers are answered once the command has survived the signal for a few seconds.
+   ``mosaik reload``. Those callers are answered once the command has survived the signal for a few seconds.
 
 No deploy begins before the first member has opened its stores. `mosaik.cli.node.reloads` queues the requests.
 """
@@ -84,6 +85,10 @@ _HANGUP_TIMEOUT: Final = 3.0
 _INTERRUPT_TIMEOUT: Final = 10.0
 _IGNORED: Final = (
     "the command ignores SIGHUP, as some do under nohup, so it keeps its old code; restart the node"
+)
+_WITHOUT_HANDLER: Final = (
+    "the command does not handle SIGHUP, so a reload would end it. To deploy, restart `mosaik "
+    "node`. For reloads, run a server that handles it, such as gunicorn, or uvicorn with --workers 2"
 )
 #: Seconds from its start in which a command may install a handler for SIGHUP, and between two looks.
 _HANDLER_TIMEOUT: Final = 30.0
@@ -184,6 +189,12 @@ def _resolve_links(path: str) -> str:
 def _logged(reason: str) -> str:
     _logger.warning("%s", reason)
     return reason
+
+
+def _refused(reason: str) -> Result:
+    message = "the new code is refused, so the old code serves on"
+    _logger.error("%s", message, extra={"event": "deploy_refused"})
+    return Result(Outcome.REFUSED, f"{message}: {reason}")
 
 
 class _Supervisor:
@@ -329,6 +340,9 @@ class _Supervisor:
             return _STOPPING
         if answer is Notice.UNCHANGED:
             _logger.info("%s", UNCHANGED.message, extra={"event": "deploy_unchanged"})
+        if is_explicit and await self._would_die_of_hangup():
+            return _refused(_logged(_WITHOUT_HANDLER)).despite(problems)
+        if answer is Notice.UNCHANGED:
             result = postponed or UNCHANGED
         else:
             result = await self._replace_member()
@@ -341,9 +355,7 @@ class _Supervisor:
 
     async def _replace_member(self) -> Result:
         if isinstance(successor := await self._start_successor(), str):
-            message = "the new code is refused, so the old code serves on"
-            _logger.error("%s", message, extra={"event": "deploy_refused"})
-            return Result(Outcome.REFUSED, f"{message}: {successor}")
+            return _refused(successor)
         self._member.exited.remove_done_callback(self._on_member_exit)
         await self._member.stop(self._member_stop_timeout)
         self._children.remove(self._member)
@@ -363,17 +375,21 @@ class _Supervisor:
         _logger.info("%s", message, extra={"event": "deployed"})
         return Result(Outcome.DEPLOYED, message)
 
+    async def _would_die_of_hangup(self) -> bool:
+        """Return True if SIGHUP would kill the command. Wait for the handler of one that has just started."""
+        while await run_in_thread(is_killed_by, self._command.process.pid, HANGUP_SIGNALS[0]):
+            if time.monotonic() >= self._started_at + _HANDLER_TIMEOUT:
+                return True
+            await asyncio.sleep(_HANDLER_INTERVAL)
+        return False
+
     async def _reload_command(self) -> list[str] | None:
         """Send SIGHUP to the application's command, and return a message for each thing that went wrong.
 
         If another reload is already waiting, send nothing and return None. The command would load that
         reload's files before they have been checked.
         """
-        hangup, deadline = HANGUP_SIGNALS[0], self._started_at + _HANDLER_TIMEOUT
-        while is_fatal := await run_in_thread(is_killed_by, self._command.process.pid, hangup):
-            if time.monotonic() >= deadline:
-                break
-            await asyncio.sleep(_HANDLER_INTERVAL)
+        hangup = HANGUP_SIGNALS[0]
         is_ignored = await run_in_thread(ignores_signal, self._command.process.pid, hangup)
         if self._is_stopping:
             return [_STOPPING.message]
@@ -381,8 +397,6 @@ class _Supervisor:
             return None
         self._has_sent_hangup = True
         self._command.send_signal(hangup)
-        if is_fatal:
-            return ["the command does not handle SIGHUP, so the node ends; deploy it by a restart"]
         if is_ignored:
             _logger.warning("%s", _IGNORED)
             return [_IGNORED]
