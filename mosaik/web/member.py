@@ -2,8 +2,9 @@
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager
+import sys
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from typing import Final, Generic, TypeVar
 
 from mosaik._util.secret_file import holds_credential
@@ -29,6 +30,7 @@ class Member(Generic[C, Q, R]):
     If `key_file` holds a credential, it connects as a client with that credential. Under
     `mosaik node -- COMMAND`, it connects to that node. Otherwise it runs a member in this process.
     Creating it reads no file, so a test can import the application without a configuration.
+    Under pytest it does not start with the application's configuration; see `override`.
 
     Args:
         machine: The machine's class, or a function that returns a new machine.
@@ -51,6 +53,9 @@ class Member(Generic[C, Q, R]):
         self._machine = machine
         self._config = config
         self._group: GroupHandle[C, Q, R] | None = None
+        self._override: (
+            AbstractAsyncContextManager[Group[C, Q, R]] | str | os.PathLike[str] | None
+        ) = None
 
     @property
     def group(self) -> GroupHandle[C, Q, R]:
@@ -64,13 +69,36 @@ class Member(Generic[C, Q, R]):
         if self._group is None:
             raise ConfigError(
                 "the member has not started; pass lifespan=member.lifespan to the application. In a "
-                "test, write `async with MemoryGroup(YourMachine) as member.group`"
+                "test, write `with member.override(MemoryGroup(YourMachine)), TestClient(app)`, or "
+                "`async with MemoryGroup(YourMachine) as member.group`"
             )
         return self._group
 
     @group.setter
     def group(self, group: GroupHandle[C, Q, R]) -> None:
         self._group = group
+
+    @contextmanager
+    def override(
+        self, source: AbstractAsyncContextManager[Group[C, Q, R]] | str | os.PathLike[str], /
+    ) -> Generator[None]:
+        """Choose the group of a test: `with member.override(MemoryGroup(Shop)), TestClient(app) as http:`.
+
+        The choice applies to each lifespan that starts inside the block.
+
+        Args:
+            source: A `mosaik.testing.MemoryGroup`, which the lifespan enters on the application's event
+                loop. Or a TOML file to use in place of `config`, whose data the test then really changes.
+
+        Raises:
+            ConfigError: `source` is neither, or is a group that has been opened already.
+        """
+        _check_source(source)
+        previous, self._override = self._override, source
+        try:
+            yield
+        finally:
+            self._override = previous
 
     @asynccontextmanager
     async def lifespan(self, _app: object = None, /) -> AsyncGenerator[None]:
@@ -80,12 +108,24 @@ class Member(Generic[C, Q, R]):
         an open group to `group`, it starts no node and reads no file.
 
         The errors are those of `Network.start` and `Network.join`, or of `Client.from_config`. It raises
-        `ConfigError` if the assigned group belongs to another event loop.
+        `ConfigError` if the assigned group belongs to another event loop, or if a test under pytest has
+        neither assigned a group nor called `override`.
         """
         if _is_in_use(self._group):
             yield
             return
-        path = self._find_file()
+        if isinstance(self._override, AbstractAsyncContextManager):
+            async with self._override as self._group:
+                yield
+            return
+        if self._override is None and _is_under_pytest() and not has_parent_node():
+            raise ConfigError(
+                "under pytest, the member does not start with the application's configuration, "
+                "because the test would write into its data. For a new group in memory, write "
+                "`with member.override(MemoryGroup(YourMachine)), TestClient(app)`. For a real "
+                'node, name its file: `with member.override("test.toml"), TestClient(app)`'
+            )
+        path = _find_file(self._override or self._config)
         if has_parent_node() or _has_credential(path):
             client: Client[C, Q, R] = Client.from_config(path, machine=self._machine())
             self._group = client
@@ -101,21 +141,43 @@ class Member(Generic[C, Q, R]):
         ):
             yield
 
-    def _find_file(self) -> str | os.PathLike[str] | None:
-        """Return the path of the configuration file to read, or None.
 
-        With None, the settings come from the `mosaik node` that started this process, or from environment
-        variables alone.
-        """
-        named = os.environ.get(PATH_VARIABLE)
-        default = _DEFAULT_FILE if os.path.isfile(_DEFAULT_FILE) else None
-        if not has_parent_node():
-            return self._config or named or default
-        if self._config:
-            return self._config if is_restricting(self._config) else None
-        if default and not named and is_restricting(default) and names_credential(default):
-            return default
-        return None
+def _check_source(source: object) -> None:
+    name = "an empty path" if source == "" else type(source).__name__
+    if (
+        source == ""
+        or isinstance(source, Group)
+        or not isinstance(source, AbstractAsyncContextManager | str | os.PathLike)
+    ):
+        raise ConfigError(
+            "member.override takes MemoryGroup(YourMachine), without entering it, or the path of "
+            f"a configuration file, but got {name}"
+        )
+
+
+def _is_under_pytest() -> bool:
+    # A server that a test starts as a process inherits the variables, but has not imported pytest.
+    # pytest before 8.2 sets only the second one.
+    return "pytest" in sys.modules and not os.environ.keys().isdisjoint(
+        ("PYTEST_VERSION", "PYTEST_CURRENT_TEST")
+    )
+
+
+def _find_file(config: str | os.PathLike[str] | None) -> str | os.PathLike[str] | None:
+    """Return the path of the configuration file to read, or None.
+
+    With None, the settings come from the `mosaik node` that started this process, or from environment
+    variables alone.
+    """
+    named = os.environ.get(PATH_VARIABLE)
+    default = _DEFAULT_FILE if os.path.isfile(_DEFAULT_FILE) else None
+    if not has_parent_node():
+        return config or named or default
+    if config:
+        return config if is_restricting(config) else None
+    if default and not named and is_restricting(default) and names_credential(default):
+        return default
+    return None
 
 
 def _has_credential(path: str | os.PathLike[str] | None) -> bool:
@@ -133,7 +195,7 @@ def _is_in_use(group: object) -> bool:
     if isinstance(group, Group) and group._loop is asyncio.get_running_loop():  # pyright: ignore[reportPrivateUsage]
         return True
     raise ConfigError(
-        "member.group is no Group of the application's event loop, as under TestClient. In an async "
-        "test, write `async with MemoryGroup(YourMachine) as member.group`, and send the requests "
-        "with httpx.AsyncClient(transport=httpx.ASGITransport(app))"
+        "member.group is no Group of the application's event loop, as under TestClient. Write "
+        "`with member.override(MemoryGroup(YourMachine)), TestClient(app)`. In an async test, you "
+        "may instead send the requests with httpx.AsyncClient(transport=httpx.ASGITransport(app))"
     )

@@ -24,6 +24,7 @@ NODE = 'network = { name = "app", listen = "127.0.0.1:1" }\ngroup.key_file = "gr
 @pytest.fixture(autouse=True)
 def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("mosaik.web.member._is_under_pytest", lambda: False)  # as in a server
     KEY.write_file("group.key")
     KEY.issue("web", role="read").write_file("web.key")
     Path("client.toml").write_text(CLIENT)

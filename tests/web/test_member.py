@@ -43,8 +43,53 @@ async def test_second_lifespan_keeps_the_data(
     GroupKey.generate().write_file("group.key")
     member = Member(Buggy)
     for total in (1, 2):
+        with member.override("mosaik.toml"):
+            async with member.lifespan():
+                assert (await member.group.execute(Buggy.add(1), timeout=60)).result == total
+
+
+@pytest.mark.parametrize("named_by", ["default", "argument", "variable"])
+async def test_lifespan_under_pytest_leaves_the_configured_data_alone(
+    tmp_path, monkeypatch, named_by
+):
+    monkeypatch.chdir(tmp_path)
+    shutil.copy(ROOT / "examples/orders/mosaik.toml", tmp_path)
+    KEY.write_file("group.key")
+    if named_by == "variable":
+        monkeypatch.setenv("MOSAIK_CONFIG", "mosaik.toml")
+    member = Member(Buggy, "mosaik.toml" if named_by == "argument" else None)
+    with pytest.raises(ConfigError, match=r"override\(MemoryGroup.*override\(.test\.toml"):
         async with member.lifespan():
-            assert (await member.group.execute(Buggy.add(1), timeout=60)).result == total
+            pass
+    assert {path.name for path in tmp_path.iterdir()} == {"group.key", "mosaik.toml"}
+
+
+@pytest.mark.real_time
+def test_override_gives_each_test_client_a_new_group_until_its_block_ends():
+    fastapi = pytest.importorskip("fastapi")
+    # `importorskip` also hides Starlette's warning that it prefers httpx2 to httpx.
+    test_client = pytest.importorskip("fastapi.testclient").TestClient
+    member = Member(Buggy)
+    app = fastapi.FastAPI(lifespan=member.lifespan)
+
+    @app.post("/")
+    async def add():
+        return (await member.group.execute(Buggy.add(1))).result
+
+    with member.override(MemoryGroup(Buggy)):
+        for _ in range(2):
+            with test_client(app) as http:
+                assert [http.post("/").json(), http.post("/").json()] == [1, 2]
+    with pytest.raises(ConfigError, match="under pytest"), test_client(app):
+        pass
+
+
+async def test_override_refuses_a_machine_and_an_open_group():
+    member = Member(Buggy)
+    async with MemoryGroup(Buggy) as group:
+        for source in (Buggy, group, None, ""):
+            with pytest.raises(ConfigError, match="takes MemoryGroup"), member.override(source):
+                pass
 
 
 @pytest.mark.real_time
@@ -60,7 +105,7 @@ async def test_lifespan_never_replaces_the_group_of_a_test(tmp_path: Path) -> No
         with pytest.raises(ConfigError, match="ASGITransport"):
             await asyncio.to_thread(asyncio.run, serve())  # as Starlette's `TestClient` does
         assert (await member.group.execute(Buggy.add(1))).result == 2
-    with pytest.raises(ConfigError, match=r"real\.toml"):
+    with pytest.raises(ConfigError, match="under pytest"):
         await serve()
 
 
@@ -78,9 +123,10 @@ async def test_member_with_a_credential_connects_and_has_only_its_rights(
         'group.key_file = "web.key"'
     )
     member = Member(Buggy)
-    async with member.lifespan():
-        with pytest.raises(PermissionDenied, match="'web' has the role read"):
-            await member.group.execute(Buggy.add(1), timeout=60)
+    with member.override("mosaik.toml"):
+        async with member.lifespan():
+            with pytest.raises(PermissionDenied, match="'web' has the role read"):
+                await member.group.execute(Buggy.add(1), timeout=60)
 
 
 async def test_bug_goes_to_the_log_and_not_into_the_response(
