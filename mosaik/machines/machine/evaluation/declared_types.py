@@ -112,7 +112,9 @@ class DeclaredTypes:
     ) -> Iterator[_Wrong]:
         wrong, heads = self._wrong, dict[str, Head]()
         find = wrong.find if len(changes) < _MANY_CHANGES else wrong.find_in_many
-        for (operation, name), run in groupby(changes, operation_and_name):
+        # Deletions would cut the runs short.
+        added = (it for it in changes if it[0] != DELETE)
+        for (operation, name), run in groupby(added, operation_and_name):
             if operation == PUT:
                 head = heads.get(name) or access.rows.heads[name]
                 for change, text in find(name, head, run, access.header):
