@@ -160,6 +160,16 @@ async def test_many_requests_share_one_report(monkeypatch: pytest.MonkeyPatch) -
     assert len(calls) == 1  # The paths share it.
 
 
+async def test_group_is_selected_by_its_name(members: Members) -> None:
+    async with served_node() as (network, http):
+        await members.join(new_group_on(network))
+        key = GroupKey.generate().derive("billing")
+        named = (await members.start(new_group_on(network, key=key))).group
+        status = (await http.get("/status", params={"group": "billing"})).json()
+        page = (await http.get("/dashboard/data", params={"group": "billing"})).json()["node"]
+        assert [it["group"] for it in status["groups"] + page["groups"]] == [named.id.hex()] * 2
+
+
 async def test_report_of_one_group_asks_only_its_members(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
