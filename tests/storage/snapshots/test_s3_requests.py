@@ -47,6 +47,18 @@ async def server(monkeypatch):
         yield server
 
 
+async def test_https_endpoint_of_a_plain_server_is_named(server):
+    async def refuse(reader, writer):
+        with closing(writer):
+            await reader.read(1 << 16)
+            writer.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
+
+    async with await asyncio.start_server(refuse, "127.0.0.1", 0) as listener:
+        server.endpoint = f"https://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
+        with pytest.raises(SnapshotUnavailable, match="does not answer with TLS"):
+            await server.open().names("")
+
+
 async def test_url_overrides_the_environment(server, monkeypatch):
     for name in ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"):
         monkeypatch.setenv(name, f"{server.endpoint}/other")
