@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -294,23 +294,29 @@ async def test_long_names_wrap_on_a_phone(members: Members, page: Page) -> None:
         assert await page.evaluate("document.documentElement.scrollWidth") == 390
 
 
-async def test_backup_card_shows_the_recovery_point_on_s3_and_no_key(
-    members: Members, page: Page, tmp_path: Path
-) -> None:
+@pytest.fixture
+def endpoint(tmp_path: Path) -> Iterator[str]:
+    """An S3 server. Name it before `page`, which fails if the test is skipped without a request."""
     (tmp_path / "s3" / "bucket").mkdir(parents=True)
     with serve_s3(tmp_path / "s3") as endpoint:
-        url = s3_url(endpoint, "bucket/shop")
-        member = await members.start(
-            machine=Vault, storage="sqlite", directory=tmp_path / "data", backup=url
-        )
-        await member.group.execute(Vault.store("a", 10))
-        await page.goto(f"http://{member.network.monitoring_address}/")
-        card = page.get_by_role("region", name="Backup")
-        await expect(card).to_contain_text(f"Recovery pointIndex {member.group.applied} at")
-        await expect(card).to_contain_text(re.compile("Locations3://.*bucket/shop.*Restorable"))
-        await expect(card.locator("dl")).to_have_css("padding-left", "16px")
-        assert not re.search(f"{KEY_ID}|secret", await page.content())
-        await member.stop()
+        yield endpoint
+
+
+async def test_backup_card_shows_the_recovery_point_on_s3_and_no_key(
+    endpoint: str, members: Members, page: Page, tmp_path: Path
+) -> None:
+    url = s3_url(endpoint, "bucket/shop")
+    member = await members.start(
+        machine=Vault, storage="sqlite", directory=tmp_path / "data", backup=url
+    )
+    await member.group.execute(Vault.store("a", 10))
+    await page.goto(f"http://{member.network.monitoring_address}/")
+    card = page.get_by_role("region", name="Backup")
+    await expect(card).to_contain_text(f"Recovery pointIndex {member.group.applied} at")
+    await expect(card).to_contain_text(re.compile("Locations3://.*bucket/shop.*Restorable"))
+    await expect(card.locator("dl")).to_have_css("padding-left", "16px")
+    assert not re.search(f"{KEY_ID}|secret", await page.content())
+    await member.stop()
 
 
 async def test_list_has_every_group_and_keeps_the_focus_when_it_is_sorted_again(
