@@ -127,7 +127,7 @@ def _is_pure_code(code: CodeType, function: FunctionType, callers: tuple[Any, ..
 @lru_cache(maxsize=1024)
 def _instructions(code: CodeType) -> Iterable[tuple[str, str]]:
     """Return each bytecode operation of `code`, with the global, attribute or closure name it uses, or ""."""
-    with_names = {*dis.hasname, *dis.hasfree}
+    with_names = {*dis.hasname, *dis.hasfree, dis.opmap["LOAD_DEREF"]}  # `hasfree` lacks that one.
     return [
         (each.opname, each.argval if each.opcode in with_names else "")
         for each in dis.get_instructions(code)

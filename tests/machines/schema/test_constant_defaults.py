@@ -184,3 +184,12 @@ def test_new_field_with_clock_in_days_is_refused() -> None:
     harness.execute(old.place("tea"))
     with pytest.raises(ConfigError, match=r"Order\.day was added.* its default may vary"):
         harness.restart(_shop(("day", int, field(default_factory=today))))
+
+
+def test_factory_that_uses_an_enclosed_variable_is_constant_only_if_that_is():
+    def factory_of(enclosed):
+        return RecordField("it", Any, factory=lambda: [enclosed()])
+
+    assert constant_default(factory_of(int)) == [0]
+    with pytest.raises(TypeError, match="may vary"):
+        constant_default(factory_of(time.time))
