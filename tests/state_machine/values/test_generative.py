@@ -27,8 +27,8 @@ BUGS: Final[dict[str, Change]] = {
     ),
     "the keys of an OrderedDict are in insertion order": edits(
         shapes._Dict.split,
-        "[*value,",
-        "[*(dict.keys(value) if type(value) is OrderedDict else value),",
+        "columns_of(value)",
+        "columns_of(dict(dict.items(value)) if type(value) is OrderedDict else value)",
     ),
     "a list in two places is restored as two": edits(
         stream.Writer._start, "if number < self._count:", "if number < self._count and value != []:"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from functools import cache
 from pathlib import Path
@@ -31,6 +32,11 @@ def backend(store: type) -> BackendUnderTest:
     return subject
 
 
+needs_copy_file_range = pytest.mark.skipif(
+    not hasattr(os, "copy_file_range"), reason="this build of Python lacks os.copy_file_range"
+)
+
+
 def run(store: type, id_: str) -> RuleResult:
     skip_without_strace(id_)
     return run_rule(next(each for each in rules() if each.id == id_), backend(store))
@@ -54,7 +60,7 @@ def test_unsafe_store_fails_intended_rule(
         (stores.SyncsOnThreads, "ERR-01"),
         (stores.ReadsToTheEnd, "POWER-01"),
         (stores.Compacts, "POWER-05"),
-        (stores.KeepsBackup, "POWER-07"),
+        pytest.param(stores.KeepsBackup, "POWER-07", marks=needs_copy_file_range),
         (stores.CompactsLate, "POWER-07"),
         (stores.CompactsLate, "KILL-05"),
         (stores.CompactsLate, "ERR-13"),
