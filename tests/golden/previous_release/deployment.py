@@ -290,7 +290,9 @@ class Deployment:
         own = versions.pop(report.peer)
         # Members whose versions of mosaik differ do not compare their digests.
         expected = sum(each in (own, None) for each in versions.values())
-        verdict = rf"group {report.group[:10]}(?: \(\w+\))?: the state.* at index {index}\b(?: equals|\.)"
+        verdict = (
+            rf"group {report.group[:10]}(?: \(\w+\))?: the state.* at index {index}\b(?: equals|\.)"
+        )
         await until(lambda: len(re.findall(verdict, log_of(node))) >= expected, TIMEOUT)
 
     async def _work(self, nodes: Iterable[ClusterNode]) -> None:
