@@ -1,0 +1,55 @@
+"""The settings, each described under `Attributes:` in the docstring of its section's class."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from bench.report import DOCS
+from mosaik import ConsensusConfig, SnapshotPolicy
+from mosaik.config import Config, NamedGroupSection
+
+#: The sections whose descriptions and defaults are those of another class.
+CONFIGURED: Final[dict[str, type]] = {"snapshots": SnapshotPolicy, "consensus": ConsensusConfig}
+
+
+def settings(section: str, struct: type[msgspec.Struct]) -> Iterator[str]:
+    """Yield the table of a section of the configuration file."""
+    source = CONFIGURED.get(section, struct)
+    descriptions, defaults = _attributes(source), source()
+    yield "| Setting | Default | Meaning |"
+    yield "|---|---|---|"
+    for name in struct.__struct_fields__:
+        yield f"| `{name}` | {_default(getattr(defaults, name))} | {descriptions[name]} |"
+
+
+def _attributes(documented: type) -> dict[str, str]:
+    """Return the entries under `Attributes:` in a class's docstring, each as one line of Markdown."""
+    block = (inspect.getdoc(documented) or "").partition("Attributes:\n")[2].partition("\n\n")[0]
+    entries = re.findall(r"(\w+): (.*)", re.sub(r"\n {8}", " ", block).replace("``", "`"))
+    return {name: re.sub(r" Default: \S+( \w+)?\.$", "", text) for name, text in entries}
+
+
+def _default(value: object) -> str:
+    """Write a default as it would stand in the file, or nothing if the setting is unset."""
+    if value is None or value in ((), {}):
+        return ""
+    if isinstance(value, bool | str):
+        return f"`{str(value).lower()}`"
+    if isinstance(value, int) and value and value % 2**20 == 0:
+        return f"{value} ({value >> 20} MiB)"
+    if isinstance(value, int | float):
+        return str(value).removesuffix(".0")
+    return f"`{type(value).__name__.lower()}`"  # `leadership`
+
+
+def tables() -> Iterator[tuple[Path, str, str]]:
+    page = DOCS / "reference" / "configuration.md"
+    for field in msgspec.structs.fields(Config):
+        struct = NamedGroupSection if field.name == "groups" else field.type
+        yield page, field.name, "\n".join(settings(field.name, struct))
