@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from bench.groups.system import System, Workload
-from bench.report import DOCS, IMAGES, RESULTS, ROOT, Report, write
+from bench.report import DETAILS, DOCS, IMAGES, RESULTS, ROOT, Report, write
 
 __all__ = ["main"]
 
@@ -68,20 +68,30 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
-        "--write", action="store_true", help="update bench/RESULTS.md and its charts"
+        "--write",
+        action="store_true",
+        help="update bench/RESULTS.md, its charts and bench/details.md",
     )
     options = parser.parse_args(arguments)
+    if options.write and options.against:
+        parser.error("the published tables have only this tree; leave out --against or --write")
     results: dict[str, object] = {"machine": _machine()}
     has_failed = False
     for name in options.only:
         report = PARTS[name](options)
         has_failed |= report.has_failed
         text = f"{_machine()}\n\n{report.text}"
-        results[name] = {"text": report.text, "data": report.data}
+        results[name] = {"text": report.text, "details": report.details, "data": report.data}
         if not options.json:
-            print(f"### {name}\n\n{text}\n", flush=True)
+            print(
+                "\n\n".join(filter(None, [f"### {name}", text, report.details])),
+                end="\n\n",
+                flush=True,
+            )
         if options.write:
             write(RESULTS, name, text)
+            if report.details:
+                write(DETAILS, name, f"{_machine()}\n\n{report.details}")
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))
     return int(has_failed)
@@ -138,7 +148,7 @@ def _applications(options: argparse.Namespace) -> Report:
     from bench.applications import bank
     from bench.applications import compare as applications
     from bench.applications.systems import SYSTEMS, add_commit
-    from bench.applications.tables import tables as application_tables
+    from bench.applications.tables import details, tables
     from mosaik.cli.node.run import run_async
 
     compared = [name for name in options.systems if options.against and SYSTEMS[name].is_mosaik]
@@ -153,7 +163,7 @@ def _applications(options: argparse.Namespace) -> Report:
         draw_applications(IMAGES / "applications.svg", results.rows, _machine())
     method = f"Medians of {options.runs} turns of {options.seconds:g} s."
     has_failed = any(SYSTEMS[name].is_mosaik for name in results.failures)
-    return Report(f"{method}\n\n{application_tables(results)}", results, has_failed)
+    return Report(f"{method}\n\n{tables(results)}", results, has_failed, details(results.rows))
 
 
 def _storage(options: argparse.Namespace) -> Report:
@@ -169,21 +179,26 @@ def _groups(options: argparse.Namespace) -> Report:
     from bench.groups.compare import compare
     from bench.groups.on_etcd import Etcd
     from bench.groups.on_mosaik import Mosaik
-    from bench.groups.tables import tables
+    from bench.groups.tables import details, tables
     from mosaik.cli.node.run import run_async
 
-    systems: list[System] = [*map(Mosaik, options.stores), Etcd()]
+    systems: list[System] = [*map(Mosaik, options.stores)]
     workloads = [WORKLOADS[name] for name in options.workloads]
     comparison = run_async(compare(systems, workloads, runs=options.runs, seconds=options.seconds))
-    has_failed = any(each.system.startswith("mosaik") for each in comparison.failures)
-    return Report(tables(comparison), comparison, has_failed)
+    has_failed = bool(comparison.failures)
+    # The part `versus-etcd` compares the rates, so etcd only fails over here.
+    etcd = run_async(compare([Etcd()], [], runs=options.runs, seconds=options.seconds))
+    comparison.failovers.update(etcd.failovers)
+    comparison.not_run.update(etcd.not_run)
+    comparison.failures.extend(etcd.failures)
+    return Report(tables(comparison), comparison, has_failed, details(comparison))
 
 
 def _delay(options: argparse.Namespace) -> Report:
     from bench.groups.compare import compare
     from bench.groups.on_etcd import Etcd
     from bench.groups.on_mosaik import Mosaik
-    from bench.groups.tables import tables
+    from bench.groups.tables import details, tables
     from mosaik.cli.node.run import run_async
 
     systems: list[System] = [Mosaik(options.stores[-1]), Etcd()]
@@ -192,12 +207,12 @@ def _delay(options: argparse.Namespace) -> Report:
         compare(systems, workloads, runs=1, seconds=options.seconds, delay=DELAY, kill=False)
     )
     has_failed = any(each.system.startswith("mosaik") for each in comparison.failures)
-    return Report(tables(comparison), comparison, has_failed)
+    return Report(tables(comparison), comparison, has_failed, details(comparison))
 
 
 def _versus_etcd(options: argparse.Namespace) -> Report:
     from bench.groups import turns
-    from bench.groups.tables import turn_tables
+    from bench.groups.tables import turn_details, turn_tables
     from mosaik.cli.node.run import run_async
 
     measured = turns.run(
@@ -214,7 +229,9 @@ def _versus_etcd(options: argparse.Namespace) -> Report:
 
         draw_servers(IMAGES / "versus-etcd.svg", rows)
     method = f"{options.runs} turns of {options.turn_seconds:g} s, on `{options.stores[-1]}`."
-    return Report(f"{method}\n\n{turn_tables(found)}", found, bool(found.failures))
+    return Report(
+        f"{method}\n\n{turn_tables(found)}", found, bool(found.failures), turn_details(found)
+    )
 
 
 def _core(options: argparse.Namespace) -> Report:

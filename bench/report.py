@@ -6,21 +6,37 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-__all__ = ["DOCS", "IMAGES", "RESULTS", "ROOT", "Report", "read", "table", "table_rows", "write"]
+__all__ = [
+    "DETAILS",
+    "DOCS",
+    "IMAGES",
+    "RESULTS",
+    "ROOT",
+    "Report",
+    "read",
+    "table",
+    "table_rows",
+    "write",
+]
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 DOCS: Final = ROOT / "docs"
 RESULTS: Final = ROOT / "bench" / "RESULTS.md"
+DETAILS: Final = ROOT / "bench" / "details.md"
 #: The charts that only `RESULTS` shows.
 IMAGES: Final = ROOT / "bench" / "images"
 
 
 class Report(NamedTuple):
-    """The results of one part of the benchmark, as Markdown and as data for ``--json``."""
+    """The results of one part of the benchmark, as Markdown and as data for ``--json``.
+
+    ``text`` goes to `RESULTS`, and ``details`` to `DETAILS`.
+    """
 
     text: str
     data: object
     has_failed: bool = False
+    details: str = ""
 
     @classmethod
     def of_tables(cls, text: str) -> Report:

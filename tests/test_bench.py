@@ -25,6 +25,7 @@ from bench.core import systems as core_systems
 from bench.core import trio
 from bench.features import compare as features
 from bench.features.row import Row
+from bench.features.tables import summary as feature_summary
 from bench.features.tables import tables as feature_tables
 from bench.groups.callers import callers
 from bench.groups.compare import Measurement, compare
@@ -361,3 +362,7 @@ async def test_features_part_times_a_row_and_reports_those_that_it_cannot_time()
     text = feature_tables(results, "abc")
     assert "| cannot run |" in " ".join(text.split())
     assert "`s/wrong`: failed: WrongResult" in text
+    summary = Report.of_tables(feature_summary(results))
+    [suite] = summary.data
+    assert (suite["rows"], suite["its ratio"]) == (2, round(max(timed.ratio, new.ratio), 1))
+    assert summary.text.endswith("as the details explain: 2.")

@@ -10,15 +10,14 @@ from bench.report import table
 
 
 def tables(results: Results) -> str:
-    """Return the rates, each system's guarantees, all other figures, and what went wrong."""
+    """Return the rates, each system's guarantees, and what went wrong."""
     parts: list[str] = []
     if results.rows:
         guarantees = [
             f"- **{SYSTEMS[name].title}** ({description}). {SYSTEMS[name].guarantees}"
             for name, description in results.descriptions.items()
         ]
-        parts += [_rates(results.rows), *verdicts(results.rows)]
-        parts += ["\n".join(guarantees), _details(results.rows)]
+        parts += [_rates(results.rows), *verdicts(results.rows), "\n".join(guarantees)]
     parts += (f"{SYSTEMS[name].title}: not run: {why}." for name, why in results.not_run.items())
     for name, errors in results.failures.items():
         parts += (
@@ -62,7 +61,8 @@ def _rates(rows: Sequence[Row]) -> str:
     return table(lines, labels=2)
 
 
-def _details(rows: Sequence[Row]) -> str:
+def details(rows: Sequence[Row]) -> str:
+    """Return the table of the ranges, latencies and CPU times."""
     lines = [
         ["workload", "system", "calls/s, range", "slowest process", "p50 ms", "p99 ms", "CPU µs"]
     ]

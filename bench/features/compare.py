@@ -14,7 +14,7 @@ from bench.alternation import in_turns
 from bench.commits import install, install_tree, wrapper_of
 from bench.features.catalogue import SUITES, patterns_in, selects
 from bench.features.replies import Reply, Result
-from bench.features.tables import tables
+from bench.features.tables import summary, tables
 from bench.processes import ClientFailed, NotRun, open_client
 from bench.report import ROOT, Report
 
@@ -52,7 +52,7 @@ async def run(patterns: Sequence[str], *, runs: int, commit: str | None, profile
         if not any(selects(pattern, each.name) for each in results)
     ]
     has_failed = any(each.problem.startswith("failed") for each in results)
-    return Report(tables(results, commit), results, has_failed)
+    return Report(summary(results), results, has_failed, tables(results, commit))
 
 
 def _show(progress: str) -> None:

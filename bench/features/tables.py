@@ -1,9 +1,25 @@
 """Formats the results as Markdown."""
 
 from collections.abc import Sequence
+from itertools import groupby
+from statistics import median
 
 from bench.features.replies import Result
 from bench.report import table
+
+
+def summary(results: Sequence[Result]) -> str:
+    """Return each suite's median ratio and its worst row, and count the rows that have no figure."""
+    lines = [["suite", "worst row", "its ratio", "median ratio", "rows"]]
+    ratios = {it.name: it.ratio for it in results if it.ratio}
+    for suite, names in groupby(ratios, lambda name: name.partition("/")[0]):
+        rows = {name.partition("/")[2]: ratios[name] for name in names}
+        worst = max(rows, key=rows.__getitem__)
+        figures = f"{rows[worst]:,.1f}", f"{median(rows.values()):,.1f}", str(len(rows))
+        lines.append([suite, worst, *figures])
+    missing = len(results) - len(ratios)
+    note = f"Rows that did not run or failed, as the details explain: {missing}." if missing else ""
+    return "\n\n".join(filter(None, [table(lines, labels=2) if ratios else "", note]))
 
 
 def tables(results: Sequence[Result], commit: str | None) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from itertools import groupby
 from statistics import geometric_mean, median
 
@@ -12,10 +13,9 @@ from bench.groups.system import Workload
 from bench.groups.turns import Turns
 from bench.report import table
 
-__all__ = ["describe", "tables", "turn_tables"]
+__all__ = ["describe", "details", "tables", "turn_details", "turn_tables"]
 
 _OPERATIONS = {"put": "Puts", "get": "Linearizable reads"}
-_TITLES = ("system", "per second (median, range)", "of etcd", "p50 ms", "of etcd", "p99 ms")
 _RESOURCES = ("members' CPU µs", "client's CPU µs", "member MiB")
 
 
@@ -28,20 +28,22 @@ def describe(workload: Workload) -> str:
 
 
 def tables(comparison: Comparison) -> str:
-    """Return the tables, and a line for each system that did not run or measurement that failed."""
+    """Return the rates, and a line for each system that did not run or measurement that failed."""
     parts = [f"{name}: not run: {reason}." for name, reason in comparison.not_run.items()]
+    systems = [*dict.fromkeys(each.system for each in comparison.results)]
+    rates = [["calls per second", *systems]]
     for workload, group in groupby(comparison.results, lambda each: each.workload):
-        results = list(group)
-        etcd = next((each for each in results if each.system.startswith("etcd")), None)
-        rows = [_row(each, etcd) for each in results]
-        parts += [f"**{describe(workload)}**", table([[*_TITLES, *_RESOURCES], *rows], labels=1)]
+        cells = {each.system: _rate(each) for each in group}
+        rates.append([describe(workload), *(cells.get(each, "") for each in systems)])
+    if systems:
+        parts.append(table(rates, labels=1))
     if comparison.failovers:
         rows = [
             [name, f"{median(times):.2f} ({min(times):.2f}-{max(times):.2f})"]
             for name, times in comparison.failovers.items()
         ]
-        titles = ["system", "seconds to the next write (median, range)"]
-        parts += ["**Failover**", table([titles, *rows], labels=1)]
+        titles = ["failover", "seconds to the next write (median, range)"]
+        parts.append(table([titles, *rows], labels=1))
     failures = [
         f"- {each.system}. {describe(each.workload) if each.workload else 'Failover'}: "
         f"`{each.error}` in {count} of its runs."
@@ -52,11 +54,15 @@ def tables(comparison: Comparison) -> str:
     return "\n\n".join(parts)
 
 
+def details(comparison: Comparison) -> str:
+    """Return the table of the ranges, latencies, CPU times and memory."""
+    return _figures((describe(each.workload), each) for each in comparison.results)
+
+
 def turn_tables(turns: Turns) -> str:
-    """Return a table of this tree's ratios, one of every system's figures, and what went wrong."""
+    """Return the table of this tree's ratios, and what went wrong."""
     rivals = {role: row.results[role].system for row in turns.rows.values() for role in row.ratios}
     ratios = [["row", "workload", "per second", *(f"of {it} (range)" for it in rivals.values())]]
-    figures = [["row", "system", "per second", "p50 ms", "p99 ms", *_RESOURCES]]
     for name, row in turns.rows.items():
         cells = [f"`{name}`", ROWS[name].title, f"{row.results['mosaik'].rate:,.0f}"]
         cells += (
@@ -64,23 +70,9 @@ def turn_tables(turns: Turns) -> str:
             for it in map(row.ratios.get, rivals)
         )
         ratios.append(cells)
-        figures += (
-            [
-                f"`{name}`",
-                it.system,
-                f"{it.rate:,.0f}",
-                f"{it.p50_ms:.2f}",
-                f"{it.p99_ms:.2f}",
-                f"{it.members_cpu_us:,.1f}",
-                f"{it.client_cpu_us:,.1f}",
-                f"{it.resident_mib:,.0f}",
-            ]
-            for it in row.results.values()
-        )
-    parts = [table(ratios, labels=2), table(figures, labels=2)]
+    parts = [table(ratios, labels=2)]
     if of_etcd := [row.ratios["etcd"].median for row in turns.against_etcd().values()]:
-        parts.insert(
-            1,
+        parts.append(
             f"With a local log, mosaik is ahead of etcd in {sum(it > 1 for it in of_etcd)} of "
             f"{len(of_etcd)} rows. The geometric mean of its ratios is {geometric_mean(of_etcd):.2f}.",
         )
@@ -89,16 +81,30 @@ def turn_tables(turns: Turns) -> str:
     return "\n\n".join(parts)
 
 
-def _row(result: Result, etcd: Result | None) -> list[str]:
-    failed = f", {result.failed} failed" if result.failed else ""
-    return [
-        result.system,
-        f"{result.rate:,.0f} ({min(result.rates):,.0f}-{max(result.rates):,.0f}){failed}",
-        f"{result.rate / etcd.rate:.2f}" if etcd else "",
-        f"{result.p50_ms:.2f}",
-        f"{result.p50_ms / etcd.p50_ms:.2f}" if etcd else "",
-        f"{result.p99_ms:.2f}",
-        f"{result.members_cpu_us:,.0f}",
-        f"{result.client_cpu_us:,.0f}",
-        f"{result.resident_mib:,.0f}",
+def turn_details(turns: Turns) -> str:
+    """Return the table of every system's ranges, latencies, CPU times and memory."""
+    return _figures(
+        (f"`{name}`", each) for name, row in turns.rows.items() for each in row.results.values()
+    )
+
+
+def _rate(result: Result) -> str:
+    return f"{result.rate:,.0f}" + (f", {result.failed} failed" if result.failed else "")
+
+
+def _figures(results: Iterable[tuple[str, Result]]) -> str:
+    rows = [
+        [
+            label,
+            it.system,
+            f"{min(it.rates):,.0f}-{max(it.rates):,.0f}",
+            f"{it.p50_ms:.2f}",
+            f"{it.p99_ms:.2f}",
+            f"{it.members_cpu_us:,.1f}",
+            f"{it.client_cpu_us:,.1f}",
+            f"{it.resident_mib:,.0f}",
+        ]
+        for label, it in results
     ]
+    titles = ["workload", "system", "per second, range", "p50 ms", "p99 ms", *_RESOURCES]
+    return table([titles, *rows], labels=2)

@@ -89,8 +89,9 @@ async def run(storage: str, rows: Sequence[str], *, seconds: float, commit: str 
     work = "sleep" if SLEEPS else "compute"
     method = f"One flood of {seconds:g} s for each row, on `{storage}`. Slow commands {work}."
     ending = "\n".join(["Failed:\n", *failures]) if failures else "Every audit has passed."
-    text = "\n\n".join([method, *_tables(results), ending])
-    return Report(text, table_rows(text), bool(failures))
+    floods, bystanders = _tables(results)
+    data = table_rows(floods) + table_rows(bystanders)
+    return Report(f"{method}\n\n{floods}\n\n{ending}", data, bool(failures), bystanders)
 
 
 def audit(acknowledged: Iterable[int], journal: Sequence[int]) -> None:
