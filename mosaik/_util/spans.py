@@ -26,7 +26,10 @@ T = TypeVar("T")
 
 _API: Final = "opentelemetry.trace"
 _IDS_SIZE: Final = 25
-#: The limits that W3C Trace Context asks to support. A longer ``tracestate`` is left out.
+#: The limits that W3C Trace Context asks to support.
+#: Limit: The `tracestate` of a call
+#: Value: {_MAX_STATE} bytes
+#: Beyond it: The `tracestate` is not passed on.
 _MAX_STATE: Final = 512
 _MAX_STATE_ITEMS: Final = 32
 MAX_CONTEXT: Final = _IDS_SIZE + _MAX_STATE

@@ -15,6 +15,10 @@ Seconds = float | timedelta
 #: The length and the characters of a node's name. Other nodes print it, so it must be harmless.
 MAX_NAME: Final = 64
 NAME_CHARACTERS: Final = "A-Za-z0-9._@/-"
+#: Limit: The key of a timer or task, or a queue's name
+#: Value: {_MAX_KEY} characters
+#: Beyond it: `CommandFailed`
+#: Remedy: Use a hash.
 _MAX_KEY: Final = 1024
 
 

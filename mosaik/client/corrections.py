@@ -9,8 +9,16 @@ from mosaik.errors import ConfigError
 from mosaik.protocol.operators.operations import ApplyCorrection
 from mosaik.protocol.operators.row_messages import Edit
 
-#: The limit for the encoded edits. With the reason, they must fit into an operator's request.
+#: With the reason, the edits must fit into an operator's request.
+#: Limit: The edits of one correction
+#: Value: {MAX_EDITS_BYTES:size} as JSON, and the time limit of one command
+#: Beyond it: The correction is refused, and no edit is applied.
+#: Remedy: Split it into several corrections.
 MAX_EDITS_BYTES: Final = 240 * 1024
+#: Limit: The reason of a correction
+#: Value: One line of {_MAX_REASON} characters
+#: Beyond it: `ConfigError`
+#: Remedy: Shorten it.
 _MAX_REASON: Final = 1000
 
 

@@ -40,6 +40,8 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
     events_backlog: int = 100
     min_neighbours: int = 8
     max_neighbours: int = 32
+    #: Limit: Peers in the catalog
+    #: Value: By default {DiscoveryConfig().max_peers} entries and {DiscoveryConfig().max_bytes:size}
     max_peers: int = 4096
     max_bytes: int = 16 * 1024 * 1024
     dial_timeout: float = 5.0

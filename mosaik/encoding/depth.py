@@ -6,7 +6,11 @@ fixed limit, a command could decode on the node that submits it and fail on a no
 
 from typing import Final
 
-#: The maximum depth of nested containers. It is far below any interpreter's recursion limit.
+#: It is far below any interpreter's recursion limit.
+#: Limit: The nesting of any command
+#: Value: {MAX_NESTING} levels
+#: Beyond it: `CodecError` at the call
+#: Remedy: Flatten the value.
 MAX_NESTING: Final = 128
 #: The number of tokens in the first, short scan. It covers a command that consists of a few large
 #: values.

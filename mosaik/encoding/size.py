@@ -24,6 +24,12 @@ ATOMS: Final = frozenset((type(None), bool, int, float, str, bytes))
 #: The classes whose length is their rough size.
 TEXTS: Final = frozenset((str, bytes, bytearray))
 #: No larger result is kept for a retry, and no command builds more. It is four times a log entry.
+#: Limit: The rows and tasks that a running command builds
+#: Value: {MAX_BUILT_BYTES:size}
+#: Beyond it: The command fails at once, even if it would remove some of them again.
+#: Remedy: Split the command.
+#: Note: mosaik counts the bytes of arguments, results, rejections, rows and events before it encodes them.
+#:     So it refuses a list of 5,000 references to one long text without building that gigabyte.
 MAX_BUILT_BYTES: Final = 64 << 20
 #: The most bytes that stand behind one byte of a rough size, as for a float.
 ROUGHNESS: Final = 9

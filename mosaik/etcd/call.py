@@ -28,9 +28,15 @@ from mosaik.services.server.admission import Pass
 
 log = get_logger("mosaik.etcd")
 
-#: The largest encoded request in bytes, as in etcd.
+#: Limit: An encoded request
+#: Value: {MAX_REQUEST_BYTES:size}, as in etcd
+#: Beyond it: An error
+#: Remedy: Split it.
 MAX_REQUEST_BYTES: Final = 2 << 20
-#: The most bytes that all calls hold together. It is also the limit of one reply.
+#: Limit: The memory of all open calls together, which also bounds one reply
+#: Value: {MAX_HELD_BYTES:size}
+#: Beyond it: A call fails.
+#: Remedy: Read ranges with a limit.
 MAX_HELD_BYTES: Final = 256 << 20
 #: The bytes that are charged for a call as such.
 CALL_BYTES: Final = 8 << 10

@@ -46,11 +46,20 @@ log = get_logger("mosaik.monitoring")
 _http_log = get_logger("mosaik.monitoring.http")
 _http_log.addFilter(lambda record: record.levelno >= logging.ERROR)
 
-#: The most open connections.
+#: Limit: Open connections
+#: Value: {MAX_CONNECTIONS}
+#: Beyond it: A new connection waits briefly for room. Then the connection that has waited longest is
+#:     closed.
 MAX_CONNECTIONS: Final = 64
 #: The most bytes that a connection may send between two responses.
+#: Limit: The size of a request
+#: Value: {MAX_REQUEST_BYTES:size}
+#: Beyond it: The connection is closed.
 MAX_REQUEST_BYTES: Final = 32 * 1024
 #: Seconds in which a connection must read the previous response and complete its next request.
+#: Limit: The time for a request
+#: Value: {REQUEST_TIMEOUT} s
+#: Beyond it: The connection is closed.
 REQUEST_TIMEOUT: Final = 15.0
 
 

@@ -12,7 +12,11 @@ from mosaik.errors import PermissionDenied
 #: Each role includes those before it.
 Role = Literal["read", "write", "operator", "repair"]
 ROLES: Final[tuple[Role, ...]] = ("read", "write", "operator", "repair")
-#: The most revoked names. It is part of the log format.
+#: This limit is part of the log format.
+#: Limit: The revoked names of a group
+#: Value: {MAX_REVOKED}
+#: Beyond it: `GroupError` when you revoke a further name
+#: Metric: `revoked_names`
 MAX_REVOKED: Final = 10_000
 
 

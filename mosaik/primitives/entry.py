@@ -47,6 +47,13 @@ SEAL_VERSION: Final = 1
 HEADER_SIZE: Final = 40
 #: The maximum size of a sealed entry in bytes. An entry must fit in one message and one
 #: transaction.
+#: Limit: A command with its changed rows, events and result
+#: Value: {MAX_ENTRY_SIZE:size}
+#: Beyond it: `CommandFailed`
+#: Warning: `call_near_limit`
+#: Metric: `mosaik_call_limit_used_ratio`, as `changes`
+#: Remedy: Use an [import](docs/how-to/inspect-the-state.md#import-a-file) or a
+#:     [backfill](docs/reference/machines.md#backfills). `clear()` is one small change.
 MAX_ENTRY_SIZE: Final = 16 * 1024 * 1024
 
 _HEAD: Final = struct.Struct(">BBHIQQQI")

@@ -22,7 +22,10 @@ _Part: TypeAlias = str | int | UUID
 #: A key, or a scope and a key.
 IdempotencyKey: TypeAlias = _Part | tuple[_Part, _Part]
 
-#: The most characters of a key, and of a scope.
+#: Limit: An idempotency key, or its scope
+#: Value: {_MAX_LENGTH} characters
+#: Beyond it: `InvalidIdempotencyKey`, and status 400
+#: Remedy: Use a UUID or a hash.
 _MAX_LENGTH: Final = 1024
 _MAX_NUMBER: Final = 10 ** (_MAX_LENGTH - 1)
 _SHORTEN: Final = "Pass a shorter one, or a hash of it"

@@ -9,9 +9,17 @@ from msgspec import Meta
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 
+#: Limit: The `version` of a machine
+#: Value: {MAX_MACHINE_VERSION}
+#: Beyond it: `ConfigError` when the new code joins
+#: Metric: `machine_versions`
 MAX_MACHINE_VERSION: Final = 1000
 _MAX_PROTOCOL: Final = 0xFFFF
 #: A spec must fit the handshake of a bond, and the header of a snapshot.
+#: Limit: The schema of a machine
+#: Value: {MAX_SPEC_BYTES:size}, or about 200 classes with 15 fields and two calls each
+#: Beyond it: `ConfigError` when the new code joins
+#: Metric: `schema_bytes`
 MAX_SPEC_BYTES: Final = 768 * 1024
 _MAX_LISTED: Final = 5
 

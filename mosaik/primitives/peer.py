@@ -30,8 +30,20 @@ SIGNATURE_SIZE: Final = 64
 #: The maximum size of an encoded entry in bytes: enough for about 1,000 groups and a few large
 #: tickets.
 MAX_ENTRY_SIZE: Final = 64 * 1024
+#: Limit: The groups and collections of a node
+#: Value: {MAX_GROUPS}, or fewer if large tickets fill its discovery entry of {MAX_ENTRY_SIZE:size}
+#: Beyond it: `GroupError` from `join`
+#: Metric: `groups`
 MAX_GROUPS: Final = 1024
+#: Limit: The streams that a node produces
+#: Value: {MAX_STREAMS}
+#: Beyond it: `ConfigError`
+#: Remedy: Send several kinds of item on one stream.
 MAX_STREAMS: Final = 128
+#: Limit: The tickets of a node
+#: Value: {MAX_TICKETS}, and {MAX_TICKETS_OF_CLASS} of one class
+#: Beyond it: `add_ticket` drops expired and superseded tickets. If that makes no room, it raises an error.
+#: Remedy: Remove tickets that no group needs.
 MAX_TICKETS: Final = 32
 
 #: The maximum number of tickets of one class. A validator tries every ticket of its class.

@@ -7,8 +7,11 @@ import msgspec
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest
 
-#: The maximum size of a ticket's data in bytes. Peer entries are gossiped to every node, so it is
-#: small.
+#: Peer entries are gossiped to every node, so a ticket's data is small.
+#: Limit: A ticket
+#: Value: {MAX_TICKET_SIZE:size}, and {mosaik.tickets.token.MAX_TOKEN:size} for a JSON Web Token
+#: Beyond it: It is refused.
+#: Remedy: Leave out claims.
 MAX_TICKET_SIZE: Final = 16 * 1024
 
 

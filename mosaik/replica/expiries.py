@@ -30,6 +30,12 @@ from mosaik.tickets.validator import TicketValidator, valid_until
 K = TypeVar("K")
 V = TypeVar("V")
 
+#: Limit: The life of a ticket, a credential or a certificate
+#: Value: Its own end date
+#: Beyond it: Its holder is refused.
+#: Warning: `ticket_expiring`, `credential_expiring`, `certificate_expiring`
+#: Metric: `mosaik_group_expiry_seconds`
+#: Remedy: [Renew it](docs/how-to/monitor.md#watch-end-dates).
 _WARNING_SHARE: Final = 1 / 5
 _LONGEST_WARNING: Final = 30 * 86_400.0
 #: Seconds for which an expired credential is reported after its last use.

@@ -21,12 +21,23 @@ PROTOCOL: Final = "mosaik/streams/3"
 HANDSHAKE_TIMEOUT: Final = 5.0
 #: The number of random bytes with which an incarnation begins.
 INCARNATION_SIZE: Final = 16
-#: The maximum size of an encoded item, in bytes.
+#: Limit: An encoded item
+#: Value: {MAX_ITEM:size}
+#: Beyond it: `FrameTooLarge`
+#: Remedy: Split it.
 MAX_ITEM: Final = 1024 * 1024
 #: A batch ends with the item that reaches one of these limits.
+#: Note: A stream's buffer may exceed its limit by one batch of items. A batch has at most {BATCH_ITEMS}
+#:     items, or {BATCH_BYTES:size} plus one item.
 BATCH_ITEMS: Final = 1024
 BATCH_BYTES: Final = 64 * 1024
 #: The most bytes that a consumer may buffer per producer.
+#: Limit: A consumer's buffer, per producer
+#: Value: By default {mosaik.streams.manager._CONSUMER_ITEMS} items and
+#:     {mosaik.streams.manager._CONSUMER_BYTES:size}
+#: Beyond it: Further items stay with the producer.
+#: Metric: `mosaik_stream_buffered_bytes`
+#: Remedy: Raise the limit with `with_buffer_size`, to at most {MAX_CREDIT:size}.
 MAX_CREDIT: Final = 8 * 1024 * 1024
 
 _Count = Annotated[int, Meta(ge=0, le=2**62)]

@@ -9,7 +9,9 @@ from typing import Final, Protocol
 
 from mosaik.primitives.ids import PeerId
 
-#: Maximum frame size on any link, in bytes.
+#: Limit: The size of a frame
+#: Value: {MAX_FRAME:size}. It is {mosaik.transport.frames.HELLO_LIMIT} bytes before the link's handshake,
+#:     and {mosaik.discovery.wire._BATCH + 2 * mosaik.primitives.peer.MAX_ENTRY_SIZE:size} for discovery.
 MAX_FRAME: Final = 20 * 1024 * 1024
 #: Maximum frame size on an accepted link until `on_frame` is set, in bytes. It bounds the memory
 #: that a peer can use before it has been authorized.

@@ -36,7 +36,11 @@ from mosaik.protocol.calls.trust import OVERDRAFT, Account, TrustedCalls
 from mosaik.protocol.clients.wire import Reply
 from mosaik.state_machine.protocol.events import Follower
 
-#: Limits on a client's unfinished calls. Beyond them, calls that nobody awaits are refused.
+#: Limit: The calls that wait in one client
+#: Value: {MAX_CALLS}, or {MAX_CALL_BYTES:size}
+#: Beyond it: A task that awaits each call waits. Other calls fail with `Offline` or `QueryOffline`, and
+#:     earlier calls go on.
+#: Remedy: Await the calls, or use `execute_each`.
 MAX_CALLS: Final = 256 * 1024
 MAX_CALL_BYTES: Final = 256 * 1024 * 1024
 #: Seconds for which a batch takes further calls. They share its deadline; this is a timer's resolution.

@@ -31,6 +31,14 @@ from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.state_machine.protocol.value_limit import MAX_VALUES, CheckedCall
 
+#: Limit: An encoded command of a `StateMachine`
+#: Value: Just under {MAX_ENTRY_SIZE:size}
+#: Beyond it: `FrameTooLarge` at the call
+#: Remedy: Store large values elsewhere, or split the command.
+#: Limit: One write to a collection, such as a `Dict`
+#: Value: Just under {MAX_ENTRY_SIZE:size}
+#: Beyond it: `CodecError`
+#: Remedy: Write in several calls.
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
 _REMEDY: Final = "Store large values elsewhere and replicate a reference"
 _TOO_DEEP: Final = f"it is nested more than {MAX_NESTING} levels deep"

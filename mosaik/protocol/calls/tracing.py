@@ -32,6 +32,9 @@ from mosaik.state_machine.protocol.state_machine import StateMachine
 T = TypeVar("T")
 
 #: The most contexts in a table, which then holds about 12 MiB at most.
+#: Limit: The traced commands on one member that are on their way to the leader
+#: Value: {MAX_CONTEXTS}
+#: Beyond it: The oldest command loses its trace context.
 MAX_CONTEXTS: Final = 16 * 1024
 #: A table is emptied after so many seconds without a new context.
 _IDLE_SECONDS: Final = 60.0

@@ -45,12 +45,20 @@ PROTOCOL: Final = "mosaik/clients/3"
 #: A frame ends with the request or reply that takes it to this many bytes, or this many calls.
 BATCH_BYTES: Final = 256 * 1024
 MAX_BATCH: Final = 512
-#: The most locks that one client may wait for at once.
+#: Limit: The locks for which one client waits
+#: Value: {MAX_LOCK_WAITS}
+#: Beyond it: `ConfigError`
+#: Remedy: Use more clients.
 MAX_LOCK_WAITS: Final = 16 * 1024
 #: The most unanswered ``URGENT`` requests beyond ``max_requests``, and the largest payload of one.
 MAX_URGENT: Final = 2 * MAX_LOCK_WAITS
 MAX_URGENT_BYTES: Final = 64
-#: The largest query or result, in bytes.
+#: Limit: A client's query, or its result, for any machine
+#: Value: {MAX_PAYLOAD:size}
+#: Beyond it: `FrameTooLarge`
+#: Warning: `call_near_limit`
+#: Metric: `mosaik_call_limit_used_ratio`, as `bytes` or `result`
+#: Remedy: Read it in pages.
 MAX_PAYLOAD: Final = 16 * 1024 * 1024
 #: Seconds after which a member disconnects a client that sends nothing, or reads nothing.
 IDLE_TIMEOUT: Final = 30.0
@@ -355,6 +363,10 @@ requests_codec: Final[Codec[Requests]] = PlainCodec(Requests, limit=MAX_FRAME)
 replies_codec: Final[Codec[Replies]] = PlainCodec(Replies, limit=MAX_FRAME)
 
 
+#: Limit: The waiting watches of one client
+#: Value: Half of `[clients] max_requests`. By default {max_watches(config.clients.max_requests)}.
+#: Beyond it: `ConfigError` for a new watch
+#: Metric: `client_watches`
 def max_watches(max_requests: int) -> int:
     """Return how many watches a client may have. The rest of its requests is for other calls."""
     return max_requests // 2

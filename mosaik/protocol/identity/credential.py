@@ -39,6 +39,10 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import verify
 from mosaik.primitives.session_header import MAX_NAME
 
+#: Limit: The name, role, prefixes and allowed names of a credential
+#: Value: {MAX_CLAIMS:size}
+#: Beyond it: `ConfigError` when it is issued
+#: Remedy: Use fewer or shorter ones.
 MAX_CLAIMS: Final = 2048
 
 CallerName = Annotated[str, Meta(pattern=rf"\A[{NAME_CHARACTERS}]{{1,{MAX_NAME}}}\Z")]

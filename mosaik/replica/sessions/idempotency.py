@@ -17,6 +17,13 @@ from mosaik.replica.sessions.keys.shares import Limit
 SESSION_MS: Final = 24 * 60 * 60 * 1000
 MAX_KEYS: Final = DEFAULT_KEY_LIMITS.count
 #: A session's cached result is dropped once newer results take this many bytes.
+#: Limit: Results that their callers may not have received
+#: Value: The newest {MAX_RESULT_BYTES:size}
+#: Beyond it: A retry gets no result.
+#: Remedy: Return small results, or pass an idempotency key.
+#: Note: If you retry a command whose result the group has not kept, the command is not applied again. The
+#:     retry raises `ResultUnavailable` if the command was applied, and `RejectionUnavailable` if it was
+#:     rejected.
 MAX_RESULT_BYTES: Final = 4 * 1024 * 1024
 
 

@@ -84,7 +84,13 @@ from mosaik.state_machine.values.result_codec import (
 )
 from mosaik.state_machine.values.shapes import ATOMS
 
-#: The most sessions that the table holds.
+#: Limit: Sessions of members and clients
+#: Value: The {MAX_SESSIONS} most recently used, each until {mosaik.replica.sessions.idempotency.SESSION_MS
+#:     / 3_600_000} hours after its last use
+#: Beyond it: `OutcomeUnknown` for a command that was being retried. Other commands move to a new session.
+#: Remedy: Usually no action is needed, because idle sessions end first.
+#: Note: A *session* is the identity under which a node or client numbers its commands. All sessions end
+#:     when a [new cluster begins](docs/explanation/guarantees.md#when-a-new-cluster-begins).
 MAX_SESSIONS: Final = 10_000
 #: The bytes that a cached result counts besides its own.
 _RESULT_OVERHEAD: Final = 32

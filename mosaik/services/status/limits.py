@@ -3,7 +3,7 @@
 They share one problem code, one pair of metrics and one alert.
 
 To add one, measure it where it is enforced: in `group_limits`, in a machine's `StateSize`, or in a source of
-`NodeLimits`. Then describe it here, and give it a row in ``docs/reference/limits.md``.
+`NodeLimits`. Then describe it here, and give it a row in the manual, as ``tests/docs/tables/limits.py`` says.
 """
 
 from collections.abc import Iterator
@@ -39,6 +39,11 @@ NODE_LIMITS: Final = {
         "its new watches raise ConfigError",
         "Watch a prefix instead of many keys, or raise [clients] max_requests.",
     ),
+    #: Limit: The open files and sockets of the process
+    #: Value: `ulimit -n`, which `mosaik node` raises to the hard limit
+    #: Beyond it: The node can open no connection and take no snapshot.
+    #: Warning: `limit_nearly_reached`, except on Windows
+    #: Metric: `open_files`
     "open_files": (
         "The open files and sockets of this process",
         "it can open no connection and take no snapshot",
@@ -79,6 +84,12 @@ LIMITS: Final = {
         "a command that starts one fails",
         "See `mosaik timer list`. Retry or cancel those that have stopped, or let one do the work of many.",
     ),
+    #: Limit: The size of the store
+    #: Value: The store's [quota](docs/how-to/use-the-key-value-store.md#limit-the-size). Unless you set a
+    #:     quota, `mosaik node` sets one that fits the memory.
+    #: Beyond it: `KeyValueRejected` for a write that makes the store grow
+    #: Warning: `limit_nearly_reached`, then `quota_reached`
+    #: Metric: `quota_bytes`
     "quota_bytes": (
         "The bytes of the store",
         "it refuses to grow",

@@ -30,6 +30,10 @@ from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 #: Seconds within which a reader that keeps up takes its next step.
 HOLD_SECONDS: Final = 10.0
 #: The most bytes of spared revisions, and of the holds themselves.
+#: Limit: Events that a member keeps beyond the history, for watchers that are still reading them
+#: Value: {MAX_SPARED_BYTES:size}, for {HOLD_SECONDS} s
+#: Beyond it: `Compacted` for a watcher that is slower
+#: Remedy: Read the events faster.
 MAX_SPARED_BYTES: Final = 64 << 20
 MAX_HOLD_BYTES: Final = 16 << 20
 #: The bytes that a hold, an event and a reference to a revision count besides keys and values.

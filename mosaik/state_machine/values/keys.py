@@ -47,7 +47,11 @@ TIMES: Final = frozenset(KINDS[each] for each in (_DATE, _NAIVE, _AWARE))
 _ESCAPED: Final = b"\x00\xff"
 _SIMPLE: Final = (type(None), bool, int, float, str, bytes, UUID, date, Digest, PeerId)
 _TABLE_ONLY: Final = (datetime, Decimal)
-#: The most digits of a `Decimal` on each side of its point. `1E+999999` is short, but its sort key is not.
+#: `1E+999999` is short, but its sort key is not.
+#: Limit: A `Decimal` as a key
+#: Value: {_MAX_DIGITS} digits on each side of its point
+#: Beyond it: `CommandFailed`
+#: Remedy: Round it.
 _MAX_DIGITS: Final = 2000
 #: What precedes a small whole number, by its size in bytes.
 _STARTS: Final = [_NUMBER + (0x8000 + size).to_bytes(2) for size in range(9)]

@@ -38,7 +38,11 @@ from mosaik.storage.framework.format.metadata import MetadataCodec
 from mosaik.storage.framework.format.segments import segment_of_entry, split_segment
 from mosaik.storage.protocol import Batch
 
-#: The maximum number of logs in one store. Opening it reads the records of all.
+#: Opening a store reads the records of all its logs.
+#: Limit: The logs of your own store that is not packed
+#: Value: {MAX_GROUPS}
+#: Beyond it: `StorageMismatch` for a further log
+#: Remedy: Use another store, or [pack this one](docs/reference/custom-stores.md#packed-stores).
 MAX_GROUPS: Final = 1024
 #: The records in this many slots are part of the state record.
 _INLINE_SLOTS: Final = 2

@@ -4,6 +4,13 @@ import re
 from typing import Final
 
 #: The most characters of a row. That is twice a `Machine`'s largest command, because text is longer.
+#: Limit: An imported row
+#: Value: {MAX_ROW_SIZE:size} of text, and {MAX_VALUES} values
+#: Beyond it: The row is refused.
+#: Remedy: Split the row, or look for a missing quote or line end.
+#: Note: A larger row of a CSV file stops even an import with `--keep-going`, because it is not known where
+#:     that row ends. The command that a row becomes also has the [limits of a
+#:     call](docs/reference/limits.md#calls).
 MAX_ROW_SIZE: Final = 8 << 20
 #: The most cells of a row, and the most values in a cell. It is what a `Machine` allows in a command.
 MAX_VALUES: Final = 100_000

@@ -10,7 +10,12 @@ from typing import Final
 
 from mosaik.state_machine.protocol.events import EventHistory
 
-#: The most bytes of events that a machine keeps. Each event names its classes and their fields.
+#: Each event names its classes and their fields.
+#: Limit: The history of a `Machine`'s events
+#: Value: By default {default(mosaik.state_machine.protocol.events.EventHistory, "max_events")} events, and
+#:     {MAX_HISTORY_BYTES:size}
+#: Beyond it: `Compacted` for a watcher that is further behind
+#: Remedy: [Read the state again](docs/how-to/watch-changes.md).
 MAX_HISTORY_BYTES: Final = 16 << 20
 _PREFIX: Final = b"\0events"
 

@@ -51,15 +51,26 @@ from mosaik.state_machine.protocol.calls import Command
 
 #: The bytes that each timer counts towards the limit, in addition to its key and its command.
 _OVERHEAD: Final = 128
-#: The limit for one timer's command. An entry must have room for it next to a failure.
+#: An entry must have room for the command next to a failure.
+#: Limit: The command of one timer
+#: Value: {MAX_TIMER_COMMAND:size}
+#: Beyond it: `CommandFailed`
+#: Remedy: Pass ids instead of large arguments.
 MAX_TIMER_COMMAND: Final = 15 << 20
-#: About 300 years, in seconds.
+#: Limit: The delay of a timer
+#: Value: {MAX_DELAY} s, or about three centuries
+#: Beyond it: `CommandFailed`
+#: Remedy: Pass a delay in seconds, not a point in time.
 MAX_DELAY: Final = 1e10
 #: The delay after a timer's first failure, and the longest delay.
 _FIRST_RETRY_MS: Final = 1000
 _MAX_RETRY_MS: Final = 5 * 60 * 1000
 #: A shorter limit for an index build, so that it resumes soon after a command has removed a duplicate.
 _MAX_INDEX_RETRY_MS: Final = 4000
+#: Limit: Backfills at once
+#: Value: {_MAX_BACKFILLS}
+#: Beyond it: `CommandFailed` for a command that starts a backfill
+#: Metric: `backfills`
 _MAX_BACKFILLS: Final = 1000
 _MAX_ERROR_NAME: Final = 100
 _FAILURES: Final = "@timer_failures"

@@ -13,6 +13,13 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandSt
 
 #: A part ends with the change that takes it to this size. A member applies it in a few milliseconds.
 _PART_BYTES: Final = 128 << 10
+#: Limit: One row that `migrate` writes
+#: Value: {_MAX_ROW_BYTES:size}
+#: Beyond it: The migration fails, and the old version stays in force.
+#: Warning: `migration_failed`, afterwards
+#: Remedy: Make the attribute a `dict` or a `Table`.
+#: Note: A `Machine`'s `migrate` method has no time limit, and its changes may fill several log entries.
+#:     Commands wait for the migration, up to their timeout.
 _MAX_ROW_BYTES: Final = 12 << 20
 
 

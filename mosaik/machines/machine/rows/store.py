@@ -43,7 +43,14 @@ COPY_KEYS: Final = 5
 Change = Sequence[Any]
 operation_and_name: Final = itemgetter(0, 1)
 
-#: The limit for all timers, and again for all tasks.
+#: Limit: All timers
+#: Value: {MAX_SCHEDULED_BYTES:size}, or about 700,000 timers with small arguments
+#: Beyond it: `CommandFailed` for a command that sets a timer
+#: Metric: `timer_bytes`
+#: Limit: All pending and failed tasks
+#: Value: {MAX_SCHEDULED_BYTES:size}, or about 300,000 tasks with small arguments
+#: Beyond it: `CommandFailed` for a command that enqueues a task
+#: Metric: `task_bytes`
 MAX_SCHEDULED_BYTES: Final = 128 << 20
 #: What `Rows.size_of` counts for a number, and for the framing of any other cell.
 _CELL_BYTES: Final = 2

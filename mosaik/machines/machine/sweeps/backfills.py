@@ -13,7 +13,11 @@ from mosaik.primitives.call_names import name_in
 from mosaik.state_machine.values.keys import table_sort_key_of
 from mosaik.state_machine.values.table import Bounds, Table, locate
 
-#: The limit for the call of a backfill and the command that follows it. Each slice logs them again.
+#: Each slice logs the call and the command that follows it again.
+#: Limit: The arguments of a backfill, with those of its `then`
+#: Value: {_MAX_CALL_BYTES:size}
+#: Beyond it: `CommandFailed`
+#: Remedy: Store the arguments in an attribute.
 _MAX_CALL_BYTES: Final = 64 << 10
 
 

@@ -42,7 +42,12 @@ PERIOD_MS: Final = 25
 _MAX_LIMIT: Final = 4096
 #: A slice that takes this many times as long as planned ends early.
 _OVERRUN: Final = 3
-#: The limit on the total bytes of the copied keys of dicts. A single copy may exceed it.
+#: A single copy may exceed this limit.
+#: Limit: The keys that backfills over dicts have copied
+#: Value: {_MAX_KEY_BYTES:size}
+#: Beyond it: A further backfill waits until others have ended.
+#: Warning: `backfill_stopped`, afterwards
+#: Remedy: Use a `Table`, which needs no copy.
 _MAX_KEY_BYTES: Final = 128 << 20
 
 

@@ -26,7 +26,11 @@ from mosaik.machines.schema.wire import (
 )
 from mosaik.primitives.call_names import NAME_FIELD, TASK_PREFIX
 
-#: The most arguments, fields and items of all calls. A few nested classes can occur in very many positions.
+#: A few nested classes can occur in very many positions.
+#: Limit: The arguments, fields and items of all calls, counting each use of a class
+#: Value: {MAX_PARTS}
+#: Beyond it: `ConfigError` when the new code joins
+#: Remedy: Let calls take smaller classes, or ids.
 MAX_PARTS: Final = 200_000
 #: None, an empty map and an empty array.
 _EMPTY: Final = ("c0", "80", "90")

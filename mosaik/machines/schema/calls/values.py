@@ -31,24 +31,38 @@ from mosaik.machines.schema.calls.tree import Part, RecordNode
 from mosaik.machines.schema.wire import Slot
 
 #: What a record or a dict adds to its contents.
+#: Note: **A model, a dataclass or another record** counts as {1 + RECORD_VALUES} values, plus the values of
+#:     its fields. A field that a model leaves unset counts twice. So a call holds about 10,000 records of
+#:     five fields.
 RECORD_VALUES: Final = 4
-#: What an item of a set or a key of a dict adds. A fingerprint sorts them.
+#: A fingerprint sorts the items of a set and the keys of a dict.
+#: Note: **An item of a set, or a key of a dict with its value,** counts as {_KEY_VALUES} additional values,
+#:     and a dict itself counts as {1 + RECORD_VALUES}. So a set in a call holds about 33,000 strings.
 _KEY_VALUES: Final = 2
-#: What a value adds that is parsed, such as a path, a URL or a time. It adds one more for each few bytes.
+#: What a value adds that is parsed.
+#: Note: **A UUID, a decimal, a time, a path, a URL, an IP address, a secret or a registered class** counts
+#:     as {1 + _PARSED_VALUES} values. If its encoded form is a long string, every {_PARSED_BYTES} bytes add
+#:     one value.
 _PARSED_VALUES: Final = 8
 _PARSED_BYTES: Final = 16
 _PARSED_KINDS: Final = frozenset(("uuid", "decimal", "datetime", "time", "registered"))
-#: A text with a pattern adds one value for this many bytes. Without ``^``, the search may start again at
-#: each character, so the square of the length counts.
+#: Without ``^``, the search for a pattern may start again at each character.
+#: Note: **A string with a `pattern`**, outside a model, adds one value per {_MATCHED_BYTES} bytes. Unless
+#:     the pattern starts with `^`, the string also adds its length squared, divided by
+#:     {_SEARCHED_BYTES_SQUARED}. Such a string can have about 5,000 characters.
 _MATCHED_BYTES: Final = 64
 _SEARCHED_BYTES_SQUARED: Final = 256
-#: Some passes read a value again for each level above it. So a value adds one for this many levels, and a
-#: long one adds one for this product of its bytes and its levels.
+#: Some passes read a value again for each level above it.
+#: Note: **Deep nesting** adds one to the count of each value for every {_LEVELS} levels. A long value also
+#:     adds its size in bytes times its depth, divided by {_BYTE_LEVELS}.
 _LEVELS: Final = 16
 _BYTE_LEVELS: Final = 4096
 #: The most that one byte of a call of a few kilobytes can count, apart from missing fields.
 MAX_VALUES_PER_BYTE: Final = 1 + _KEY_VALUES + _PARSED_VALUES + MAX_NESTING // _LEVELS
 #: Fewer keys than this are cheap even if their hashes are all equal.
+#: Note: **Hash collisions** count too. Among the UUIDs, decimals, tuples or records in a set or in the keys
+#:     of a dict, each pair with equal hashes counts as one more item. Only crafted input has many
+#:     collisions.
 _FEW_KEYS: Final = 8
 
 _NO_SIZES: Final = [0] * len(TOKEN_SIZES)

@@ -17,6 +17,13 @@ from mosaik._util.loops import io_executor, run_io, start_in_thread
 from mosaik.replica.sessions.keys.pages import MEMORY_BUDGET, PageStore
 
 #: The results of all groups take at most this fraction of the volume.
+#: Limit: The results that are kept for idempotency keys
+#: Value: {_VOLUME_SHARE:percent} of the data directory's volume, or
+#:     {mosaik.replica.sessions.keys.pages.MEMORY_BUDGET:size} with a log in memory
+#: Beyond it: The oldest results are dropped, but their keys are kept. A retry then gets no result.
+#: Warning: `idempotency_results_nearly_full`
+#: Metric: `mosaik_group_idempotency_result_bytes`
+#: Remedy: Return smaller results, shorten the period, or enlarge the volume.
 _VOLUME_SHARE: Final = 0.1
 #: The least seconds between two measurements of the volume, which an operator may enlarge.
 _MEASURE_INTERVAL: Final = 10.0

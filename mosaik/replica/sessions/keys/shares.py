@@ -36,8 +36,25 @@ _Name = TypeVar("_Name")
 class Limit(Enum):
     """A limit on idempotency keys. Its value is its share of ``max_idempotency_keys``, as a fraction."""
 
+    #: Limit: The keys of one scope, or those without a scope
+    #: Value: {Limit.SCOPE.of(100)}% of `max_idempotency_keys`
+    #: Beyond it: `TooManyKeys` for a new key in that scope
+    #: Warning: `idempotency_keys_nearly_full`, `idempotency_scope_full`
+    #: Remedy: Raise `max_idempotency_keys`, or shorten the period. The defaults allow over 100 new keys a
+    #:     second.
     SCOPE = (3, 10)
+    #: Limit: The keys of one credential
+    #: Value: {Limit.CREDENTIAL.of(100)}% of `max_idempotency_keys`
+    #: Beyond it: `TooManyKeys` for a new key of that credential
+    #: Warning: `idempotency_keys_nearly_full`
+    #: Remedy: Raise `max_idempotency_keys`, or shorten the period.
     CREDENTIAL = (2, 3)
+    #: Limit: The keys of a group
+    #: Value: `max_idempotency_keys`. By default {consensus.max_idempotency_keys}.
+    #: Beyond it: `TooManyKeys` for a new key. The command is not applied.
+    #: Warning: `idempotency_keys_nearly_full`
+    #: Metric: `mosaik_group_idempotency_keys`
+    #: Remedy: [Raise the limit, or shorten the period](docs/how-to/use-a-client.md#change-the-limits).
     TABLE = (1, 1)
 
     def of(self, count: int) -> int:

@@ -44,8 +44,11 @@ FORMAT: Final = 1
 #: The conformance kit's workers turn this timer off.
 MAX_LAG = 1.0
 SLOT_SIZE: Final = 128
-#: The maximum number of logs in one store. It bounds the size of the file, which is read at every
-#: open.
+#: It bounds the size of the file, which is read at every open.
+#: Limit: The logs of a store on a database server
+#: Value: {MAX_LOGS}
+#: Beyond it: `StorageMismatch` for a further log
+#: Remedy: Put the group into another store.
 MAX_LOGS: Final = 1_000_000
 
 _FREE, _HEADER, _LOG = 0, 1, 2

@@ -21,10 +21,15 @@ from mosaik.machines.machine.rows.store import DEFINE, DELETE, DROP, PUT, SORTED
 from mosaik.machines.machine.tasks.store import CALLS, STATES
 
 TASK_TRACES: Final = "@task_traces"
-#: The limit of each collection. Further timers or tasks are not traced.
+#: Limit: The trace contexts of all timers, and likewise of all tasks
+#: Value: About {MAX_TRACE_BYTES:size}, which is enough for 100,000
+#: Beyond it: Further ones are not traced.
 MAX_TRACE_BYTES: Final = 16 << 20
 _OVERHEAD: Final = 64
 #: The most rows that one command adds to a collection, and the most leftovers that it removes.
+#: Limit: The timers to which one command passes its trace, and likewise the tasks
+#: Value: {_PER_COMMAND}
+#: Beyond it: Further ones are not traced.
 _PER_COMMAND: Final = 128
 #: For each collection of trace rows: the collection with the owners' keys, and a collection that changes only
 #: when an owner is added or removed.

@@ -35,7 +35,9 @@ from mosaik.protocol.calls.tracing import TraceTable
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.context import ApplyContext
 
-#: A timer that sets itself again would otherwise extend one trace forever.
+#: Limit: The timers or tasks in a row that one trace follows
+#: Value: {MAX_DEPTH}
+#: Beyond it: The trace ends, so a timer that sets itself again does not extend it forever.
 MAX_DEPTH: Final = 16
 _TIMER: Final = name_of(FireTimer)
 _FINISH: Final = name_of(FinishRun)
