@@ -1,4 +1,4 @@
-"""The wheel and the source archive install and work on the oldest and the newest supported Python.
+"""The wheel, the source archive and a git URL install and work on the oldest and the newest supported Python.
 
 `make test-release` runs this file. It needs the package index, and both Pythons on the path.
 """
@@ -37,31 +37,32 @@ def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("extras", ["", "[all]"], ids=["no extras", "all"])
-@pytest.mark.parametrize("suffix", ["whl", "tar.gz"])
+@pytest.mark.parametrize(
+    ("source", "extra"), [("whl", "testing"), ("tar.gz", "all,testing"), ("git", "testing")]
+)
 @pytest.mark.parametrize("version", [_SUPPORTED[0], _SUPPORTED[-1]])
-def test_readme_program_runs_in_a_clean_installation(
-    dist: Path, version: str, suffix: str, extras: str, tmp_path: Path
+def test_readme_programs_run_without_a_warning_in_a_clean_installation(
+    dist: Path, version: str, source: str, extra: str, tmp_path: Path
 ) -> None:
     interpreter = shutil.which(f"python{version}")
     assert interpreter, f"python{version} is not on the path: conda create python={version}"
-    (artifact,) = dist.glob(f"*.{suffix}")
+    url = f"git+{ROOT.as_uri()}" if source == "git" else next(dist.glob(f"*.{source}")).as_uri()
     python, command = tmp_path / "venv/bin/python", tmp_path / "venv/bin/mosaik"
     run(interpreter, "-m", "venv", "--without-pip", "venv", cwd=tmp_path)
-    pip = (sys.executable, "-m", "pip", "--python", python)
-    run(*pip, "install", "--no-compile", f"{artifact}{extras}", cwd=tmp_path)
-    assert __version__ in run(command, "--version", cwd=tmp_path)
+    install = (sys.executable, "-m", "pip", "--python", python, "install", "--no-compile")
+    program, crash_test = python_blocks(README)
 
-    (tmp_path / "tally.py").write_text(python_blocks(README)[0])
-    first = subprocess.run(
-        [python, "tally.py"], cwd=tmp_path, env=_ENVIRON, capture_output=True, text=True
-    )
-    if first.returncode and not extras:
-        print(remedy := first.stderr.splitlines()[-1])
-        assert re.search(r"pip install 'mosaik-raft\[\w+\]'", remedy), first.stderr
-    else:
-        assert "counted to 1" in first.stdout, first.stderr
-        print(second := run(python, "tally.py", cwd=tmp_path))
-        assert "counted to 2" in second
+    run(*install, f"mosaik-raft @ {url}", cwd=tmp_path)
+    assert __version__ in run(command, "--version", cwd=tmp_path)
+    (tmp_path / "tally.py").write_text(program)
+    for count in 1, 2:
+        strict = [python, "-W", "error", "tally.py"]
+        done = subprocess.run(strict, cwd=tmp_path, env=_ENVIRON, capture_output=True, text=True)
+        assert (done.stdout, done.stderr) == (f"counted to {count}\n", "")
+
+    run(*install, f"mosaik-raft[{extra}] @ {url}", cwd=tmp_path)
+    (tmp_path / "test_count.py").write_text(crash_test)
+    report = run(python, "-m", "pytest", "-q", "test_count.py", cwd=tmp_path)
+    assert re.match(r"1 passed in ", report.splitlines()[-1]), report
     print(run(command, "storage", "list", cwd=tmp_path))
     shutil.rmtree(tmp_path / "venv")
