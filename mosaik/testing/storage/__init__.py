@@ -8,6 +8,25 @@ Each `Rule` belongs to a `Guarantee`. The rules kill processes, inject system ca
 power failures and corrupt files, always on temporary stores. Those that trace system calls need
 Linux and strace.
 
+The kit assumes that data is durable once its file is synced, and that a file's name is durable once its
+directory is synced. It makes two further assumptions that POSIX does not promise. First, syncing a new file
+also persists the name under which the file was created, as on ext4, XFS and Btrfs. Second, the names in one
+directory change in order, so a durable rename also persists the earlier changes to the directory that the
+file left.
+
+A test goes on after the crash. The store makes another commit, is killed, and must still have everything. The
+kit does that after each torn write, after each crash during a compaction or a `rewrite()`, and for every
+second other disk state. It also cuts the power a second time while the store recovers.
+
+The kit finds a store's compaction by itself. It writes and prunes up to 64 MiB, and watches for the commit
+after which the files lose the most space. It then crashes that commit, and `rewrite()` if the store has it.
+`KILL-05` and `ERR-13` kill and fail the same work. A default run tries a sample of the steps, and prefers
+those around a rename. `--thorough` tries many more.
+
+A store may sync on a timer: when the kit fails the syncs of a commit, it skips those of a file that has not
+changed. A store may also copy files within its directory with `shutil.copyfile`, `sendfile` or
+`copy_file_range`.
+
 `SnapshotStoreConformance` is a smaller kit for snapshot stores.
 """
 

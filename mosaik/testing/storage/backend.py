@@ -27,6 +27,11 @@ class BackendUnderTest:
     server, give the `server` command, or use `BackendOnServer` or `BackendInContainer`. For a server
     that you run yourself, subclass this and override `corrupt`, `kill_server` and `remove`.
 
+    The `server` command must be the server itself, and stop on SIGTERM. To prepare its directory first, use a
+    script that ends with `exec`. `{dir}` is also its working directory. The kit starts the server hundreds of
+    times, waits up to 45 seconds each time, and copies up to 128 MiB of its files. Use `BackendOnServer` if
+    your server is slower or larger, or if its processes leave their process group as PostgreSQL's do.
+
     The kit identifies each store by a directory. The same directory always gives the same URL.
 
     Args:

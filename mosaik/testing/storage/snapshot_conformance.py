@@ -46,6 +46,9 @@ class SnapshotStoreConformance(ABC):
             return open_snapshot_store(f"mine://{directory}", data_dir=None)
     ```
 
+    Each test gets a new directory. A store on a server must derive its location from that directory's path,
+    so that it starts empty, and finds its objects when the test opens it again.
+
     The rules do not simulate a power failure. Test separately that `put` syncs what it writes.
     """
 
