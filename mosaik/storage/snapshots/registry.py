@@ -31,6 +31,22 @@ def open_snapshot_store(url: str | None, *, data_dir: Path | None) -> SnapshotSt
     A package adds a scheme with an entry point in the group `mosaik.snapshots`. It names a function
     that takes a `StorageURL` and the keyword `data_dir`, and returns a `SnapshotStore`.
 
+    The `s3` store takes its credentials from the first of these sources that is set:
+
+    1. The URL, as in `s3://KEY_ID:SECRET@bucket`. Write each `/` of the secret as `%2F`. Such a key is sent
+       without a session token.
+    2. `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, with `AWS_SESSION_TOKEN` for a temporary key.
+    3. `AWS_WEB_IDENTITY_TOKEN_FILE` and `AWS_ROLE_ARN`.
+    4. A container's role: `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI`, or `AWS_CONTAINER_CREDENTIALS_FULL_URI`
+       with `AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE`.
+    5. The machine's role.
+
+    It ignores `AWS_PROFILE`, the files in `~/.aws`, `AWS_CA_BUNDLE` and `AWS_ALLOW_HTTP`. The other variables
+    of obstore's `S3Config` apply, such as `AWS_SERVER_SIDE_ENCRYPTION`, except that mosaik always sends
+    SHA-256 checksums and deletes objects one by one. With the option `endpoint`,
+    `AWS_VIRTUAL_HOSTED_STYLE_REQUEST` applies only if that host's name starts with the bucket. Other objects
+    may share the prefix.
+
     Args:
         url: `file` or None for `snapshots` in the data directory, `file:///absolute/path`, `memory`,
             `s3://bucket/prefix`, or the URL of an installed store.
