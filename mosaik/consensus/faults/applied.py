@@ -5,6 +5,9 @@ entry back if a member has it. The replica stops if no member has it, or if a le
 leader may do that if it was elected by voters that restarted on rolled-back stores.
 
 The same holds for the entry that a restarted member applies because it remembers that it was committed.
+
+If the leader sends a snapshot that is ahead of the replica, the replica cannot check it against the entries
+that it has applied.
 """
 
 from mosaik.consensus.inputs import RecoveredState

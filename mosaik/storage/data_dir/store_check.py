@@ -32,6 +32,10 @@ another location than last time. While the mark exists:
 
 Entries of earlier terms do not advance the progress either, but no leader commits by counting those.
 
+A join with both another state machine and another store counts as a new group, even with the same key. If the
+manifest of a stopped node is deleted, the next start writes it again. That start refuses an empty log only if
+the data directory has another store's watermark that shows entries.
+
 `mosaik.storage.data_dir.obsolete_entries` says when the entry of a deleted log is removed.
 
 Every method blocks. Without a data directory nothing is recorded, and only a dangling link is refused.
