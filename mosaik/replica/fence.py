@@ -11,6 +11,9 @@ replicates its log and hands over.
 
 The fence is in the hard state, so it stays with the log through restarts, copies and backups. It ends when
 the log is erased, or when an operator starts a new cluster from it.
+
+A fenced member still gives its status to an `Operator`, even one whose credential the other members have
+revoked.
 """
 
 import asyncio
