@@ -61,7 +61,8 @@ class Member(Generic[C, Q, R]):
     def group(self) -> GroupHandle[C, Q, R]:
         """The group handle for the application's request handlers.
 
-        A test may assign the handle of a `mosaik.testing.MemoryGroup`.
+        A test may assign the handle of a `mosaik.testing.MemoryGroup`, and can then call that group too. It
+        must send its requests through `httpx.ASGITransport`, because `TestClient` has another event loop.
 
         Raises:
             ConfigError: The lifespan has not started, and no group was assigned.
@@ -89,6 +90,7 @@ class Member(Generic[C, Q, R]):
         Args:
             source: A `mosaik.testing.MemoryGroup`, which the lifespan enters on the application's event
                 loop. Or a TOML file to use in place of `config`, whose data the test then really changes.
+                `MOSAIK_` variables still override the file's settings.
 
         Raises:
             ConfigError: `source` is neither, or is a group that has been opened already.

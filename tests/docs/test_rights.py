@@ -13,7 +13,7 @@ import pytest
 from mosaik import PermissionDenied
 from mosaik.testing import MachineHarness, MemoryGroup
 from mosaik.web import server_sent_events
-from tests.docs.pages import DOCS, files, python_blocks
+from tests.docs.pages import DOCS, python_blocks
 
 
 def run(source: str) -> dict[str, Any]:
@@ -22,21 +22,16 @@ def run(source: str) -> dict[str, Any]:
     return names
 
 
-def test_check_of_the_caller_in_the_web_service_refuses_another_credential() -> None:
-    pytest.importorskip("httpx")
-    page = DOCS / "how-to" / "build-a-web-service.md"
-    source = files(page)["shop.py"]
-    (diff,) = re.findall(r"^```diff\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
-    for hunk in diff.split("@@\n"):
-        lines = hunk.splitlines(keepends=True)
-        old, new = ("".join(it[1:] for it in lines if it[0] != other) for other in "+-")
-        source = source.replace(old, new)
-    shop = run(source)["Shop"]
-    harness: MachineHarness[Any] = MachineHarness(shop)
+def test_check_of_the_caller_refuses_another_credential() -> None:
+    blocks = python_blocks(DOCS / "how-to" / "issue-credentials.md")
+    prices = run(next(each for each in blocks if "context.caller" in each))["Prices"]
+    harness: MachineHarness[Any] = MachineHarness(prices)
     with pytest.raises(PermissionDenied, match="only for the back office"):
-        harness.query(shop.backlog(), caller="web")
-    assert harness.query(shop.backlog(), caller="back-office") == 0
-    assert harness.query(shop.backlog()) == 0
+        harness.execute(prices.set("tea", 1), caller="web")
+    assert "tea" not in harness.machine.cents
+    for cents, caller in enumerate(["back-office", None]):
+        harness.execute(prices.set("tea", cents), caller=caller)
+        assert harness.machine.cents["tea"] == cents
 
 
 async def test_no_id_or_since_shows_a_visitor_an_event_from_before_its_visit() -> None:
