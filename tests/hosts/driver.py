@@ -1,7 +1,7 @@
 """Runs the recipes of the documentation's page on servers, and reloads them under load.
 
 The files and the commands come from the page. Only the ports differ, and the member imports its machine
-through a module that a test can edit.
+through a module that a test can edit. The Django project of the page's reader is `DJANGO_PROJECT`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,27 @@ from tests.blocking.support import until
 from tests.docs.pages import DOCS, commands, files
 
 PAGE: Final = DOCS / "how-to" / "run-in-your-server.md"
-FILES: Final = files(PAGE)
+DJANGO_PROJECT: Final = """\
+from django.http import HttpResponse
+from django.urls import path
+
+from mosaik.blocking import Client
+from mosaik.machines import Counter
+
+DEBUG = True
+SECRET_KEY = "only for development"
+ROOT_URLCONF = __name__
+
+counter = Client.from_config(machine=Counter())
+
+
+def count(request, user, key):
+    return HttpResponse(counter.execute(Counter.Increment(1), idempotency_key=(user, key)).result)
+
+
+urlpatterns = [path("count/<user>/<key>", count)]
+"""
+FILES: Final = files(PAGE) | {"project.py": DJANGO_PROJECT}
 COMMANDS: Final = [command for block in commands(PAGE) for command in block]
 #: Seconds for any one step, on a loaded machine.
 TIMEOUT: Final = 90
