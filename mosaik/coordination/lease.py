@@ -72,7 +72,11 @@ class Lease:
     The lease ends when it is released, or when the group has seen no renewal for its time to live (TTL). The
     keys that were put with the lease are then deleted. The holder considers the lease lost before the group
     can end it. It also does so as soon as it learns that the group has started again as a new cluster, as
-    after a restore.
+    after a restore. `is_held` and `check` read the clock, so they are correct right after a pause of the
+    process.
+
+    A change of leader never shortens a lease. It can extend a lease by the time without a leader, plus about
+    a fifth of the TTL or half a second, whichever is longer. Setting the wall clock has no effect.
 
     Leaving an ``async with`` block releases the lease. If it was lost meanwhile, that raises `LeaseLost`,
     unless the block is already raising another exception.

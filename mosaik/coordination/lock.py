@@ -44,7 +44,7 @@ class LockLease(Lease):
     Attributes:
         token: The fencing token. Each holder of the lock has a higher one than all before it. Send
             it with every write to another system, and let that system refuse a lower token than
-            the highest that it has seen.
+            the highest that it has seen. A token can have 16 digits.
     """
 
     token: int = 0
