@@ -109,7 +109,8 @@ class Producer(StreamHandle, Generic[T]):
     def try_send(self, item: T) -> bool:
         """Send an item unless `send` would have to wait, and return True if the item was sent.
 
-        This method raises the same errors as `send`.
+        This method raises the same errors as `send`. It never yields to the event loop, so do not call it in
+        a long loop without an ``await``.
         """
         publisher, encoded = self._publisher, self._encode(item)
         if publisher.is_closed:
@@ -130,7 +131,8 @@ class Producer(StreamHandle, Generic[T]):
     async def close(self, timeout: Seconds = CLOSE_TIMEOUT) -> None:
         """Stop offering the stream, `flush` for at most ``timeout`` seconds, and disconnect the consumers.
 
-        Each consumer is told, by a final `Gap`, of the items that it has not received by then.
+        Each consumer is told, by a final `Gap`, of the items that it has not received by then. Closing the
+        node waits for up to two seconds in the same way.
         """
         await self._publisher.close(seconds("timeout", timeout))
 
@@ -166,7 +168,10 @@ class Consumer(StreamHandle, Generic[T]):
         return item
 
     def try_recv(self) -> T | None:
-        """Return the next item, or None if `recv` would wait. It has the same errors."""
+        """Return the next item, or None if `recv` would wait. It has the same errors.
+
+        It never yields to the event loop, so do not call it in a long loop without an ``await``.
+        """
         subscriber = self._subscriber
         require_loop(subscriber.node.loop, self)
         while not self._ready and subscriber.queue:

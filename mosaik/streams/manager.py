@@ -81,7 +81,8 @@ class Streams:
         """Return a new consumer with the default settings. The arguments are those of `produce`.
 
         If a producer has already sent items, the consumer gets that producer's items from the moment at which
-        they connect. Otherwise the consumer starts with the producer's first item.
+        they connect. Otherwise the consumer starts with the producer's first item, provided that it
+        connects before the producer closes.
 
         A producer's type may differ from ``of`` by additions, such as new fields, that are annotated with
         `Since`. An item that uses an addition which ``of`` lacks is skipped and reported as a `Gap`.

@@ -15,7 +15,8 @@ class Gap(msgspec.Struct, frozen=True):
             the network, so that it cannot know which producers there were.
         count: The number of items.
         is_exact: False if the producer vanished without closing, or if whole producers may have
-            been missed. ``count`` is then a lower bound, and may be 0.
+            been missed, such as one that ended before the consumer could connect. ``count`` is then a
+            lower bound, and may be 0.
     """
 
     producer: PeerId
