@@ -63,7 +63,15 @@ async def import_(
 
     Stop the writers of etcd first: the import fails if the source changes. Keys keep their revisions,
     and leases their ids and remaining time. The group serves no client until the import has finished,
-    and a repeat replaces only an unfinished one. It needs the group key or an operator's credential.
+    also after a restart. It needs the group key, or an operator's credential that is not limited to
+    prefixes.
+
+    For TLS, pass an https:// URL, and --etcd-cacert for a private authority. An --etcd-user must be
+    allowed to read all keys.
+
+    If the command is killed, the group has no leader for --timeout, or the source changes, run it
+    again. A repeat replaces only an unfinished import. An expiring lease changes the source too, so if
+    leases keep expiring, as those of Kubernetes' events do, delete their keys first.
     """
     from mosaik.etcd.importer import import_etcd
     from mosaik.etcd.source import Login, Source
