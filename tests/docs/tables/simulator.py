@@ -3,60 +3,26 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
 from bench.report import ROOT
-from tests.simulation import FAULTS
-from tests.simulation.bugs import BUGS, SimulatedBug
+from tests.simulation import FAULTS, Property
 
 
-def bugs() -> Iterator[str]:
-    """Yield the table of planted bugs, with the properties that detect each."""
-    yield "| Planted bug | Detected by one of | Within seeds | Changes to the scenario |"
-    yield "|---|---|---|---|"
-    for bug in BUGS:
-        properties = ", ".join(sorted(each.value for each in bug.detected_by))
-        summary = (inspect.getdoc(bug.changes[0].plant) or "").partition("\n")[0]
-        description = f"**{bug.name}**: {summary}" if summary else f"**{bug.name}**"
-        yield f"| {description} | {properties} | {bug.seeds} | {_scenario_changes(bug)} |"
-
-
-def _scenario_changes(bug: SimulatedBug) -> str:
-    """Describe how the bug's runs differ from those of `make simulate`."""
-    rates = bug.faults if bug.scenario is None else bug.scenario.faults
-    changes = [f"{name} every {mean:g} s" for name, mean in rates.items()]
-    if bug.scenario is not None:
-        changes.append("a fixed scenario without other faults")
-    if bug.clients is not None:
-        changes.append(f"{bug.clients} clients")
-    if not bug.snapshots:
-        changes.append("no snapshots")
-    if bug.quorum_loss:
-        changes.append(
-            f"`--quorum-loss` with {'corrupt tails' if bug.corrupt_tails else 'wiped disks'}"
-        )
-    if bug.upgrades:
-        changes.append("`--upgrades`")
-    if bug.coordination:
-        changes.append("`--coordination`")
-    if bug.machine:
-        changes.append("`--machine`")
-    if bug.leases:
-        changes.append("`--leases`")
-    if bug.witnesses:
-        changes.append("`--witnesses`")
-    if bug.scenario is not None and bug.scenario.floods:
-        changes.append("`--floods`")
-    if bug.keys:
-        changes.append("reused keys")
-    if bug.exceptions:
-        changes.append("`--exceptions`")
-    if len(bug.ignored) > 3:
-        changes.append("all other checks disabled")
-    else:
-        changes += [f"{each.value} disabled" for each in sorted(bug.ignored)]
-    return ", ".join(changes) or "none"
+def properties() -> Iterator[str]:
+    """Yield a list of properties for each area, with the comments of `Property` as their text."""
+    source = inspect.getsource(Property)
+    for area, members in re.findall(r"^    # (.+)\.\n((?:    .+\n)+)", source, re.MULTILINE):
+        found = re.findall(r'((?:    #: .+\n)*)    \w+ = "(.+)"', members)
+        yield f"{area}:\n"
+        if plain := [f"**{name}**" for comment, name in found if not comment]:
+            yield f"- {', '.join(plain)}"
+        for comment, name in found:
+            if comment:
+                yield " ".join([f"- **{name}.**", *comment.replace("#:", "").split()])
+        yield ""
 
 
 def faults() -> Iterator[str]:
@@ -70,4 +36,4 @@ def faults() -> Iterator[str]:
 def tables() -> Iterator[tuple[Path, str, str]]:
     page = ROOT / "design" / "simulator.md"
     yield page, "faults", "\n".join(faults())
-    yield page, "bugs", "\n".join(bugs())
+    yield page, "properties", "\n".join(properties()).strip()
