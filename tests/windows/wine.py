@@ -1,4 +1,19 @@
-"""Windows' CPython under Wine, with mosaik from this clone. Everything is kept in ``.mosaik/windows``."""
+"""Windows' CPython under Wine, with mosaik from this clone. Everything is kept in ``.mosaik/windows``.
+
+These faults occur in Wine 8.0 even without mosaik. The comments below have those that the set-up removes.
+
+- Wine's C library lacks functions that NumPy needs, so the tests with NumPy are omitted.
+- `os.symlink` reports success, but creates nothing, so the tests with symbolic links are omitted.
+- A deleted file keeps its name until it is closed, so the tests that replace an open page file are omitted.
+  A purge reports a failure while such a file remains.
+- A deleted hard link stays until the file is closed under its other name. This is the only fault that the
+  library itself works around. A RocksDB store that has discarded its saved copy leaves the copy's empty
+  directory behind.
+- A port stays in use if its process is killed during a `select` on it. The group of both systems restarts
+  its Windows member on a new port. The other tests kill few nodes, and can fail on this.
+- Some socket errors have no text, such as 10048 (address in use).
+- Without a terminal, Ctrl-Break cannot be sent to a child. The tests raise SIGINT inside the process.
+"""
 
 import os
 import shutil

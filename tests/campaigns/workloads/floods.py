@@ -1,4 +1,8 @@
-"""Clients offer more than the group can apply, while its leader fails."""
+"""Clients offer more than the group can apply, while its leader fails.
+
+A thousand callers on two clients offer twice what the group can apply before their timeout. The leader is
+paused, cut off and killed.
+"""
 
 import time
 from collections.abc import AsyncGenerator

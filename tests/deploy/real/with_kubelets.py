@@ -2,6 +2,9 @@
 
 The commands are those of the guide and the runbook. Each test unpacks all console blocks of its
 sections, so a new block fails it until it is run too. CONTRIBUTING.md says what the cluster needs.
+
+The service takes orders that are never repeated, and each confirmed one must stay. Each release is mounted
+over the image's code.
 """
 
 import json

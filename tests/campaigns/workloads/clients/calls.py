@@ -1,4 +1,9 @@
-"""The calls of `Client` are applied once and are linearizable, while leaders fail."""
+"""The calls of `Client` are applied once and are linearizable, while leaders fail.
+
+A paused leader finds its timers expired and steps down. A *suspended* one does not, because its monotonic
+clock stops too, as in a virtual machine. Only the confirmation of each strong query then prevents a stale
+read. A test removes that confirmation and sees the stale read.
+"""
 
 from __future__ import annotations
 

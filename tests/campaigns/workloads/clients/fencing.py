@@ -2,6 +2,13 @@
 
 Each holder shares one node's side of every partition. The checks use only what the holders report
 (see `holder`), so a slow machine can make a holder lose its lease but cannot fail a check.
+
+Fencing tokens must only rise. No lease may end, and no other process may acquire the lock, while the holder
+relies on it.
+
+The wall clocks jump by an hour. That affects Python's `time` module, and not the kernel's clock. A member's
+clock jumps back after one TTL, because members whose clocks stay further apart than discovery's
+`max_time_drift` may be unable to reconnect.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Each writer counts up in a key of its own with compare-and-swap. So a watcher must see the numbers of
 each key without a gap or a repeat, up to the last one that was acknowledged.
+
+The watches are of keys and of prefixes, through `Client` and through etcd's protocol. One watcher stops
+reading around each kill.
 """
 
 from __future__ import annotations
