@@ -1,4 +1,12 @@
-"""Keeping glibc's heap small. With another C library, these functions do nothing."""
+"""Keeping glibc's heap small. With another C library, these functions do nothing.
+
+``mosaik node`` calls them, because glibc keeps freed pages, and resident memory would rise slowly while
+peers reconnect. The library leaves the allocator of an application's own program alone.
+
+To save some more memory, start the node with ``MALLOC_MMAP_THRESHOLD_=262144`` and
+``MALLOC_TRIM_THRESHOLD_=262144``. Every larger block then needs fresh pages, which costs CPU time if values
+are large.
+"""
 
 import asyncio
 import ctypes
