@@ -128,7 +128,7 @@ def _wait_for_wakeups() -> None:
     """Wait until no thread of an extension module is in the middle of waking an event loop.
 
     obstore completes a call from a thread of its own, with ``call_soon_threadsafe``. Without this wait,
-    such a thread of obstore 0.12.1 has aborted the process at its exit.
+    such a thread of obstore 0.12.1 can abort the process at its exit.
     """
     deadline = time.monotonic() + _WAKEUP_WAIT
     while _is_waking_a_loop() and time.monotonic() < deadline:
