@@ -62,6 +62,13 @@ class Since:
     Annotated[Literal["sms"], Since(2)]`. An enum lists its new members in the class attribute `__since__ =
     {"SMS": 2}`.
 
+    The default must be the same on every node, so it cannot use `uuid4` or `now`, and it must not change
+    while the field has this mark. For a numpy array, use the default None. In a named tuple or an
+    ``array_like`` struct, fields with this mark come last, in the order of their versions.
+
+    Enum members are stored by value, so add new members at the end of an enum that uses ``auto()``. A
+    `Flag` cannot have ``__since__``, so use a set of enum members instead.
+
     Args:
         version: The first version of the machine that has the field or member, at least 1.
 
@@ -83,6 +90,14 @@ class Retired:
     It is written as `pager: Annotated[str, Retired()] = ""` and must have a default. The stored values are
     deleted once every member of the group runs code with the mark. From then on the marked item has its
     default, a call that passes or stores another value is refused, and the declaration may be removed.
+
+    A field that is part of a key or of an item in a set cannot be retired, because different keys could
+    become equal. In a named tuple or an ``array_like`` struct, a retired field must stay declared if
+    another field follows it. The log remembers a retired name, so it cannot be reused for an unrelated
+    type.
+
+    Also use the mark for an attribute that is empty, but that the old code may still write. If the old
+    code fills the attribute during the rollout, a node whose code lacks it is refused at its next start.
 
     Args:
         version: Ties the removal to a version of the machine, at least 2. `migrate(version)` is then the
@@ -109,6 +124,8 @@ class StoredAs:
     state, and encoded calls, results and events, keep the old name, so old and new code work together. A
     renamed class sets `__tag__` instead, and an enum lists its renamed members in the class attribute
     `__stored_as__ = {"NEW": "OLD"}`.
+
+    The keys of a `TypedDict` and the private attributes of a Pydantic model cannot be renamed.
 
     Args:
         name: The name in the log.

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from mosaik.testing import MachineHarness
-from tests.docs.pages import DOCS, ROOT
+from tests.docs.pages import ROOT
 
-PAGE = DOCS / "how-to" / "upgrade-an-application.md"
+PAGE = ROOT / "examples" / "orders" / "README.md"
 DIFF = re.compile(r"^```diff\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 

@@ -86,6 +86,43 @@ async def execute(
     With --rows, the columns are the command's arguments, or the fields of its one record. The rows are
     applied in order, and each is retried for 60 seconds, or for --timeout. If the import stops, it says
     which rows were applied, and how to continue.
+
+    A row that cannot be read or that a validator refuses stops the import after exactly the rows before
+    it. With --dry-run or --keep-going, the exit status is 1 if a row was invalid or rejected. After
+    Ctrl-C or SIGTERM, the import waits three seconds for the rows that were sent, reports the rest as in
+    doubt, and exits with status 130. After a timeout, the rows in flight are in doubt, and the status is
+    6.
+
+    Files: The suffix selects the format: .csv, .tsv or .txt for CSV, .jsonl or .ndjson for JSON Lines,
+    and .parquet. A text file is UTF-8, or UTF-16 with a byte order mark. A row may have up to 8 MiB of
+    text and 100,000 values. A larger row of a CSV file stops even an import with --keep-going, because it
+    is not known where that row ends. So does a malformed row that spans several lines.
+
+    Columns: A CSV file needs a header within its first 50 lines, and its separator is a comma, a
+    semicolon or a tab. The import skips and counts a title above the header, empty rows and repetitions
+    of the header. In the names of columns, letter case, spaces, hyphens and underscores do not matter. An
+    argument or field that has no column gets its default. The column `_key` of an export is passed as the
+    argument `key`, or is ignored if the command has no such argument.
+
+    Cells: The declared type decides how a CSV cell is read. A str, UUID, URL, path or secret is the text,
+    and a str keeps its spaces unless the header also has one after each separator. An enum or a Literal
+    is its value. A number has no unit, and a float may also be NaN, Infinity or -Infinity. A bool is
+    true, t, yes or 1, or false, f, no or 0, in upper or lower case. Bytes and registered types are
+    Base64. A container, a record, Any, or a union of text and another type is JSON, in which text has
+    quotes.
+
+    Times: A date or a time is ISO 8601, or as PostgreSQL and spreadsheets write it, such as 14 Mar 2026
+    2:30 PM. Its year has four digits, and no time zone is assumed. A timedelta is ISO 8601, such as
+    PT90S. A fraction of 7 to 9 digits in a text is cut to microseconds, and the report counts the times
+    that lose a digit other than 0. Such a time in a Parquet column is refused. If a date or a number is
+    ambiguous, the import asks for --date-order or --decimal-mark.
+
+    Null: As in PostgreSQL, an empty CSV cell is null, and `""` is the empty text. In every format, null
+    becomes None if the type allows it, and otherwise the default. For a plain str in a CSV file, it
+    becomes the empty text.
+
+    Formulas: Unless you pass --raw, the import removes the first apostrophe of a CSV cell if apostrophes
+    precede the start of a formula, as in `'=1+1`. It leaves `'t Hooft` as it is.
     """
     key: IdempotencyKey | None = idempotency_key
     if idempotency_scope is not None:

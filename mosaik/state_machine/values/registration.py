@@ -21,6 +21,10 @@ def register_type(
     Call it in every member and client, before a machine that names the class is defined. The name of the
     class and the bytes are stored, so every later release must be able to read them.
 
+    mosaik saves the whole value whenever its bytes change. In an argument, a registered class can share a
+    union only with None. A registration does not cover subclasses. For example, convert a numpy scalar,
+    such as the result of ``sum()``, with ``.item()``.
+
     Args:
         cls: The exact class of the values. If it defines a hash, they can be keys, and are saved
             without their identity.

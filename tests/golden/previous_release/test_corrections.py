@@ -16,11 +16,11 @@ from bench.report import ROOT
 from mosaik import Operator
 from mosaik.errors import GroupError
 from mosaik.testing import Cluster, ClusterNode
-from tests.docs.pages import DOCS, commands, python_blocks
+from tests.docs.pages import DOCS, python_blocks, section_commands
 from tests.golden.previous_release.client import TIMEOUT
 from tests.platforms import needs_posix
 
-PAGE = DOCS / "how-to" / "correct-rows.md"
+PAGE = DOCS / "how-to" / "inspect-the-state.md"
 
 
 @pytest.mark.slow
@@ -87,7 +87,7 @@ async def test_manual_finds_corrects_and_audits_a_row_of_a_mixed_group_under_wri
         await stack.enter_async_context(operator)
         client = await stack.enter_async_context(cluster.client())
         await client.execute_many([sell("A1", "anne", 30), sell("A3", "bob", 25)])
-        (find, correct, show, audit), (_, apply) = commands(PAGE)
+        (find, correct, show, audit), (_, apply) = section_commands(PAGE, "Correct rows")
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(write())
             await lead(new)

@@ -117,6 +117,14 @@ def backfill(over: str, *, name: str | None = None) -> _BackfillDecorator:
     that is added after the start may or may not be visited. If the method raises, even `Rejected`,
     the backfill stops before that row, and is retried as a failed timer is.
 
+    To delete a row, write ``del self.visits[key]``. To change a frozen record, assign a new record to
+    ``self.visits[key]``.
+
+    A release that raises the machine's version or adds `Retired` waits for all backfills. So if one
+    backfill directly starts the next through ``then``, that release never takes effect until you cancel
+    the backfill. To repeat a backfill, let ``then`` set a timer instead. If a group skips a version, the
+    backfills of the skipped version run inside the migration, while commands wait.
+
     Args:
         over: The name of an attribute that is a `Table` or a `dict`.
         name: The backfill's name in the log. By default it is the method's name. Pass the old name

@@ -219,6 +219,10 @@ class Task(TaskRequest[P], Generic[P, R]):
     ) -> TaskRequest[P]:
         """Return the task with options for `enqueue`.
 
+        A task that waits for an earlier task of its key also waits through that task's retries. To avoid
+        that, call `cancel` before `enqueue`. A failed task leaves its queue, and ``mosaik task retry``
+        puts it at the end.
+
         Args:
             after: The delay in seconds of log time, up to 1e10. Zero or less means none.
             key: A name of up to 1,024 characters, for `cancel`. The new task replaces an earlier
@@ -344,6 +348,13 @@ def task(
     which is applied exactly once. If the function raises, the task is retried. After its last
     attempt, or at once if the function raises `Rejected`, the task is kept as failed until an
     operator retries or cancels it.
+
+    A thread may have served earlier runs, but keeps none of their context variables or `threading.local`
+    values. A daily ``cron`` job runs exactly once also on the days when the clocks change.
+
+    A run that needs an unfinished upgrade is repeated after a delay that doubles from 1 s to 5 minutes,
+    or once the new schema is in force. After 300 such runs, they count like any other. A task that has
+    lost its leader twice in a row waits 5 s and then runs alone, and other tasks wait up to 20 s for it.
 
     Args:
         function: The function, when the decorator is used without arguments.

@@ -44,6 +44,23 @@ class IndexOf:
     leaves the record out. One of the fields may be a list or a set. The record then has an entry for
     each distinct item other than None, with that item in place of the field. A tuple is one value.
 
+    An indexed field can have any type that a key of a `Table` can have, such as `datetime` or `Decimal`.
+    A range over the index fails if the field holds both naive and aware times, which cannot be ordered.
+    To index a computed value, such as an address in lower case, store that value in a field.
+
+    A loop over an index does not see the changes that its own body makes. Assigning the whole source
+    attribute rebuilds the index within that command. If `migrate` reads an index that is still being
+    built, the index is completed in one step, while commands wait.
+
+    Inside a command or `migrate`, each lookup in an index first checks all records that the call has
+    touched so far, and each item of their indexed lists and sets, because they may have changed in place.
+    If the index is unique, each call of another command does that check too. In a loop over many
+    thousands of records or items, therefore, look up values in a ``copy()`` of the index, and call only
+    plain methods. Queries have no such cost.
+
+    On an instance that has joined no group, each command looks at the whole state for duplicates. So test
+    a large state with `MachineHarness`.
+
     Args:
         source: The name of an attribute that is a `dict` or `Table` of records.
         *fields: The names or paths of one or more fields of those records, by which the index is sorted.
