@@ -51,7 +51,51 @@ def reload(
     verify tickets. If it was started as `mosaik node -- COMMAND`, it also checks and deploys new code. SIGHUP
     does the same, but tells the outcome only to the log.
 
-    The status is 0 only if all of that was reloaded, and the code is deployed or unchanged.
+    The status is 0 only if all of that was reloaded, and the code is deployed or unchanged. The node is
+    found by its data directory. In a container, run this command with `docker exec`.
+
+    A deploy first compares every module that the member has imported, including libraries, with its file.
+    If none has changed, and the settings machine and setup have the same names, the member stays. Otherwise
+    a new process runs setup, imports the machines, and makes the check of `mosaik schema check` against
+    each running group. If any of that fails, or takes two minutes, the old member and the old workers keep
+    serving. The check needs a quorum, and members with allow_admin = true.
+
+    The new process then replaces the member. It has read the configuration again, but keeps data_dir,
+    listen and the storage URL. If it fails at this point, the node stops the COMMAND too. Restart the node
+    instead if the group has halted, if you add a group or set move_from, or if you have changed only
+    settings or data files.
+
+    Last, the COMMAND gets SIGHUP, so that it replaces its workers. The deploy is refused if the COMMAND has
+    installed no handler for that signal 30 seconds after its start. That cannot be seen on systems other
+    than Linux, or behind a wrapper that passes the signal on, and the node then ends with status 129.
+    Workers of `gunicorn --preload` get a new group key only by a restart.
+
+    A task with process=True imports your modules from disk. To avoid mixing two releases, its process is
+    killed if a module differs from the node's code or is gone. No task of that function then starts until
+    the file has its old content again, or until a deploy or a restart. A library that only a task imports
+    counts as changed if its file was written after the node started, even by a chown or a new hard link, as
+    uv makes. The standard library, data files, zip archives and programs that a task starts are not
+    compared.
+
+    These are the outcomes, with their exit statuses:
+
+    deployed, unchanged (0): The member runs the code on disk. The COMMAND has survived SIGHUP for five
+    seconds, but may still be replacing its workers.
+
+    refused (1): The old code keeps serving, but keys and tickets were reloaded. A node without a COMMAND
+    refuses all changed code, although its tasks may import changed files from then on.
+
+    offline (1): The member runs the new code, but has not caught up within a minute.
+
+    failed (1): The new configuration, key or ticket cannot be used, and the old one stays. This is also the
+    outcome if the node is stopping, or if the COMMAND ignores SIGHUP.
+
+    no_node (3): No `mosaik node` runs with these settings.
+
+    denied (4): The caller is neither the node's user nor root.
+
+    unknown (6): The node or its COMMAND has exited meanwhile, or --timeout has passed while the reload
+    continues.
     """
     try:
         config = load_config(config_file, {"network.data_dir": data_dir})

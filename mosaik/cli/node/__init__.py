@@ -63,6 +63,69 @@ def node(
 
     If a state machine's exception ends its group, the node keeps serving its status and its other
     groups, and exits with status 1 on the signal.
+
+    The machine is imported from the working directory or the Python path. The rest of this text applies
+    only with a COMMAND.
+
+    The command gets the variable MOSAIK_PARENT_NODE, which holds paths and addresses but no secret.
+    `mosaik.web.Member` reads it, and so do `Client.from_config()` and `Operator.from_config()` without a
+    path. On Linux, the member also shares a directory `/dev/shm/mosaik-witness-*` with every client in the
+    command, whatever its user or credential, to speed up queries.
+
+    On SIGTERM or SIGINT, the member keeps serving until the command has exited, even if the signal went to
+    all processes. Send SIGHUP to `mosaik node`, because a signal to the web server does not reach the
+    member.
+
+    When the command exits, the member stops gracefully. The exit status is the command's, or the member's
+    if the command succeeded. It is 127 if the command was not found, and 126 if it cannot be started for
+    another reason. If the member fails, the command gets SIGTERM, and SIGKILL after 30 seconds, and the
+    status is not 0. A member that takes over 30 seconds to stop is killed, also during a deploy, so start
+    any threads of your setup function with daemon=True.
+
+    The command must stay in the foreground. Processes that it leaves behind get SIGTERM, and SIGKILL after
+    30 seconds. If `mosaik node` is killed, a watchdog kills the member, the command and their descendants,
+    except those that have started a session of their own. In that case, and on macOS, a node that runs in a
+    terminal can miss a process that was left behind.
+
+    The member has no standard input, so breakpoint() works only in an embedded member. The command behaves
+    as if your shell or your init system had started it directly:
+
+    Standard streams: The command has all three. If it closes its input or output, the other end notices.
+    The node's log also goes to standard error.
+
+    Other descriptors: The command inherits each descriptor under its number, as `gunicorn --bind fd://3`
+    needs, and none of mosaik's own.
+
+    Socket activation: The command gets LISTEN_FDS and LISTEN_FDNAMES, and LISTEN_PID is its own id. It
+    keeps the sockets through a deploy.
+
+    Environment: MOSAIK_PARENT_NODE is added, and NOTIFY_SOCKET is removed.
+
+    Directory, umask, priority and limits: All are unchanged. The member raises only its own limit on open
+    files.
+
+    Ignored signals: They stay ignored, except SIGPIPE and SIGXFSZ. No signal is blocked.
+
+    Signals to the process: The command gets SIGTERM, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGWINCH,
+    SIGTSTP, SIGTTIN, SIGTTOU, SIGCONT and the real-time signals.
+
+    Exit status: If a signal has killed the command, `mosaik node` stops the member, and dies of the same
+    signal. As PID 1, it exits with 128 plus the signal's number.
+
+    The terminal: The command is in the foreground, reads the keyboard, and can open /dev/tty.
+
+    Ctrl-C and the window's size: The command gets each signal once. If it handles Ctrl-C or Ctrl-Z, the job
+    keeps running.
+
+    Ctrl-Z, `fg` and `bg`: These suspend and continue the command. The member keeps serving meanwhile.
+
+    Pipelines and scripts: A pager in the pipeline can read the keyboard. Ctrl-C also ends the calling
+    script.
+
+    Closing the terminal: The command gets SIGHUP, and the node stops gracefully. A command that survives
+    the signal, as gunicorn does, gets SIGTERM after 3 seconds.
+
+    `nohup`: The command outlives the terminal.
     """
     if options["reload"] and not command:
         raise click.UsageError(

@@ -44,7 +44,7 @@ _RETRY_DELAY: Final = 1.0
 
 
 class Outcome(StrEnum):
-    """How a reload has ended. docs/how-to/deploy.md describes each."""
+    """How a reload has ended. The help of ``mosaik reload`` describes each."""
 
     DEPLOYED = "deployed"
     UNCHANGED = "unchanged"

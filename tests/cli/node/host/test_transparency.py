@@ -1,6 +1,7 @@
-"""Each row of the reference's table of what a command gets, run alone and under `mosaik node --`."""
+"""Each promise of the help about what a command gets, run alone and under `mosaik node --`."""
 
 import ast
+import inspect
 import os
 import re
 import shlex
@@ -17,6 +18,7 @@ from typing import Any, TypeVar
 import pytest
 
 from mosaik import GroupKey
+from mosaik.cli.node import node as node_command
 from tests.blocking.support import until
 from tests.process_table import descendants, running, stopped
 
@@ -26,7 +28,6 @@ if sys.platform == "win32":
 assert sys.platform != "win32"
 
 TIMEOUT = 120
-REFERENCE = Path(__file__).parents[4] / "docs/how-to/deploy.md"
 NODE = [sys.executable, "-m", "mosaik", "node"]
 CONFIG = """
 [network]
@@ -267,9 +268,9 @@ def terminal(tmp_path: Path, prefix: list[str], cleanup: ExitStack) -> Terminal:
     return Terminal(tmp_path, prefix, cleanup)
 
 
-def test_every_row_of_the_table_has_a_test() -> None:
-    section = REFERENCE.read_text().split("## As without the parent\n")[1].split("\n##")[0]
-    assert set(re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:]) == COVERED
+def test_every_promise_of_the_help_has_a_test() -> None:
+    _, promises = inspect.cleandoc(node_command.help or "").split("started it directly:\n\n")
+    assert {each.partition(": ")[0] for each in promises.split("\n\n")} == COVERED
 
 
 @covers("Standard streams")
