@@ -56,12 +56,17 @@ async def status(
     committed entries that a member lacks. VERSION is that of mosaik, and CODE that of the state machine.
     LOG is the size of the member's log store.
 
+    A member marked "volatile" keeps its log in memory, and loses it when it stops. A member may keep its
+    LAG while new entries take all the bandwidth of its disk or connection, or while commands above 2 MiB
+    follow each other without a pause. A busy application lowers that bandwidth, because the member reads at
+    most 256 KiB from a connection in each iteration of its event loop.
+
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem,
     every member has caught up, and all voters are connected to each other. Problems of calls, timers, tasks,
-    zones, the backup, coming expiries, stores on temporary file systems, nodes without a chosen store,
-    dropped voters and stranded nodes are shown, but do not make it fail.
+    zones, the backup, coming expiries, stores on temporary file systems, dropped voters and stranded nodes
+    are shown, but do not make it fail.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")

@@ -29,5 +29,9 @@ def log() -> None:
     Identify a store by its URL, such as sqlite:///var/lib/app/raft.db, or by a backend name with
     --data-dir, such as `sqlite --data-dir /var/lib/app`. For a running node, use `mosaik member inspect` or
     `mosaik backup`.
+
+    These commands look for snapshots in the first of these places that is set: --snapshots, the setting
+    [snapshots] url, and the directory `snapshots` in --data-dir or in the data directory that contains the
+    store.
     """
     print_admin_warnings()
