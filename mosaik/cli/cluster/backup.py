@@ -47,6 +47,9 @@ async def backup(
     The backup is encrypted only if the member has an encryption key. The command prints the index and the
     time of the backup's last entry, unless reading them needs a key which is not configured here. Restore it
     with `mosaik log restore`.
+
+    To list what a backup holds, use `mosaik log restore --dry-run`, `mosaik state show --from` or `mosaik
+    log dump`.
     """
     with progress_bar("backing up", None, "bytes") as count:
         if all_groups:

@@ -39,6 +39,9 @@ def inspect(url: str, data_dir: Path | None, as_json: bool) -> None:
 
     URL defaults to the configured store.
 
+    For a backup, use `mosaik log restore --dry-run`, `mosaik state show --from` or `mosaik log dump`
+    instead.
+
     Reads only the metadata and the end of each log; `mosaik log verify` reads every entry. Changes no
     entry, term or vote, but the storage engine may run its crash recovery.
 

@@ -78,6 +78,10 @@ def copy(
     The copy is the same replica as the source. Run only one of the two, and remove the other with
     `mosaik storage delete`. If the command is interrupted, repeat it. With `[storage] move_from`, a node
     does both at its next start.
+
+    Once the node has stored a new entry or term in one of the two, it refuses the other. No node starts on
+    an incomplete copy. After --to-snapshots, set [snapshots] url to that location. RocksDB cannot open a
+    store on a completely full disk, so move such a store with `cp` or `mv`.
     """
     result = copy_store(
         source,
@@ -238,7 +242,11 @@ def _store_defaults_to_configured(command: Callable[..., None]) -> Callable[...,
 )
 @cluster_option
 @short_listing_option
-@click.option("--dry-run", is_flag=True, help="Check the backup and the point, and write nothing.")
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Check the backup and the point, list each group with its last entry, and write nothing.",
+)
 @yes_option
 @group_access_option
 @encryption_option
@@ -271,6 +279,11 @@ def restore(
     --until names the last entry to keep, or a time such as 2026-03-01T14:30:00Z. The command first says what
     it will leave out, and refuses a point that the backup lacks. Revoked credentials and replaced group keys
     stay invalid.
+
+    A continuous backup is downloaded and verified in TMPDIR. A time is compared with the timestamps in the
+    log. If those were more than ten seconds away from a member's clock, the command refuses the times that
+    may be affected, and you must name an index. The backup of a stopped node, and objects in the format of
+    0.13, do not record that difference, so a wrong clock can go unnoticed there.
 
     Use --new-cluster on one host only, and start the others empty. The new cluster refuses commands until it
     has once had bootstrap_expect durable members, or two if the node lists peers instead.

@@ -26,6 +26,14 @@ The group never waits for any of this, except for a limited time when it closes 
 Only a start can be refused: that of an empty member or a sole voter that lacks what the bucket has. See
 `refusals`.
 
+Two checks have limits. The comparison of checksums cannot find a conflict among entries that the member has
+already pruned. A sole voter starts anyway, with its old data, if the listing fails or takes five seconds.
+It also starts if a restore has replaced its cluster, because it compares only its own cluster's objects.
+
+No member creates the backup's directory, and a missing one counts as an outage. During an outage, nodes
+with empty durable stores do not bootstrap, because the bucket may hold their data. No member deletes the
+objects of another cluster, or those from before a rebind.
+
 `shipper` runs all that, and `upkeep` is its second task. `listing` is what a member knows of the bucket,
 `schedule` and `interim` decide what is due, `source` reads the log, `gaps` notices what is missing, and
 `status` reports.
