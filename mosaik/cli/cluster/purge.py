@@ -49,8 +49,18 @@ async def purge(
     of commands, and gives their disk space back. The members rewrite their files one at a time, and go on if
     this command is interrupted. One that is down does so when it returns.
 
+    Each member replaces all its snapshots, and verifies the new ones before it deletes anything. It then
+    rewrites every store in its data directory. The copy of a store is made in that store's directory, and
+    never in the temporary directory. A leader transfers the leadership before its turn. A crash at any
+    point is safe, and so is repeating a purge.
+
     Exits with status 1 unless the purge is complete, and then prints each obstacle with its remedy: a member
     or former member that has not purged, a file that was not rewritten, or unfinished work.
+
+    Unfinished work is a failed task or timer that keeps its arguments, or a stopped index build or
+    backfill. A purge is also incomplete while the continuous backup is unreachable. It never deletes old
+    stores or copies in a data directory, nor backup objects from before a restore or a rebind, so delete
+    those yourself.
 
     A continuous backup keeps the erased values for its retention. With --backups, it deletes them as soon as
     a new snapshot has been uploaded and read back, and the status is 1 until it has.
