@@ -28,6 +28,14 @@ def rotate() -> None:
 
     Run `begin`, give the key file to every member, and give the clients new credentials. Once `status` shows
     that the old key is unused, run `finish` and then `prune`.
+
+    You must copy the key file yourself. mosaik never sends the new key over the network, because a thief of
+    the old key may be a member. A client or a command that reads a file with both keys uses only the new
+    key, so one of its bootstrap addresses must lead to a member that has loaded that file.
+
+    You can repeat every step but `begin`, also after a crash. Each member records in its data directory
+    that the old key is retired, so the key stays retired even without `prune`. A node without a data
+    directory has to learn that from its peers after each start, so give it the pruned file at once.
     """
 
 
@@ -107,6 +115,9 @@ def undo(path: Path, allow_group_access: bool) -> None:
 
     The previous content is kept in another file, because the members refuse the old key if the
     rotation was finished after all.
+
+    First return the clients to their old credentials. Afterwards copy the file to each member, and run
+    `mosaik reload` there.
     """
     key = GroupKey.from_file(path, allow_group_access=allow_group_access)
     if len(key.keys) == 1:
