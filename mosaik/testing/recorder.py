@@ -64,6 +64,9 @@ class Recorder:
     async def execute(self, target: _Target, command: Any, *, client: Hashable = None) -> Any:
         """Execute a command and record its outcome.
 
+        If the machine rejects the command, the rejection is raised, and the command is not added to
+        `acknowledged`.
+
         Args:
             target: The node process, in-process group or `Client` to submit the command to.
             command: The state machine command.

@@ -71,9 +71,10 @@ def test_opening_test_passes(backend: str, tmp_path: Path, pytestconfig: pytest.
     require(backend)
     write(tmp_path)
     seed = pytestconfig.getoption("mosaik_seed") or 0
-    done = run(
-        tmp_path, f"{OPENING_TEST}::test_no_payment_is_lost[{backend}]", f"--mosaik-seed={seed}"
-    )
+    selection = [f"{OPENING_TEST}::test_no_payment_is_lost[{backend}]"]
+    if backend == "rocksdb":  # The page's marker lacks it, because Python 3.15 has no build of it.
+        selection = [OPENING_TEST, "--mosaik-storage", backend]
+    done = run(tmp_path, *selection, f"--mosaik-seed={seed}")
     assert done.returncode == 0, done.stdout
     assert "1 passed" in done.stdout
 

@@ -65,6 +65,10 @@ class History:
 
     Call `begin` for each operation, and later one of `end`, `mark_unknown` and `discard`. An
     operation that is never finished has an unknown outcome. The class is not thread-safe.
+
+    Call `end` if the call returned, `discard` if it raised `Offline`, and `mark_unknown` if it raised
+    `OutcomeUnknown`. Never leave out an operation whose outcome is unknown, because it may take effect
+    at any later time.
     """
 
     def __init__(self) -> None:

@@ -30,7 +30,8 @@ def check_machine(
     A sequence of a `Machine` also fails if:
 
     * a row, an event or a command's result cannot be saved, or one object is in two rows;
-    * a result or the state differs after a change of leader, as when a module's global holds state;
+    * a result or the state differs after a change of leader, as when a module's global or a `Local`
+      attribute holds state;
     * a result or the state differs if the dict attributes are real dicts instead of mosaik's views of the
       rows, as when an encoder does not recognize a view and uses its fallback.
 
@@ -44,6 +45,11 @@ def check_machine(
     * a command changes the state and then raises `Rejected`;
     * a result or the state differs on a second machine, or in a process with another hash seed;
     * the machine has snapshots, and the commands fail `assert_snapshot_equivalent`.
+
+    These checks compare the machine's attributes, including the order of each dict. Define `__getstate__`
+    to leave out an attribute such as a cache, or to return the contents of a database. Other processes must
+    be able to import the machine, so pass its class, a `functools.partial` of the class, or a named
+    function. In a script, put the call under `if __name__ == "__main__":`.
 
     There is a warning if no valid arguments are found for a method, or if another process cannot import
     a `StateMachine`, such as a class that is defined in a function.

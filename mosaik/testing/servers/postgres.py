@@ -42,6 +42,9 @@ def postgres_server(
     Linux. To choose the kind yourself, set the environment variable `MOSAIK_TEST_SERVERS` to `container` or
     `process`.
 
+    Docker must run on the same machine as the tests. If the tests run in a container themselves, start
+    that container with `--network=host`. On Debian, `apt install postgresql` provides the server's programs.
+
     Args:
         settings: Server settings, as in `postgresql.conf`. `wal_writer_delay` defaults to 10 s, so
             that a kill loses the last commits of a store that does not sync.
