@@ -3,6 +3,10 @@
 The leader stops accepting commands, waits until the target's log matches its own, and sends TimeoutNow. If
 the target has not taken over within an election timeout, the leader resumes normal operation.
 
+The leader prefers a target that is not *behind*. A voter is behind while it restores a snapshot, while it
+replays its log after a start, and while its state lags its log by more than 5 seconds. Such a voter can still
+win an election, but it then transfers the leadership to a voter that is up to date, if there is one.
+
 A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or one
 of them connects or disconnects. This module only keeps that record. The load balancing in
 `mosaik.services.leadership` leaves a pinned leader in place, even a reluctant one.

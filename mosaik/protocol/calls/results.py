@@ -28,6 +28,20 @@ _NOT_RESULTS: Final = (*ERROR_RESULTS, ResultUnavailable, OutcomeUnknown)
 class Consistency(StrEnum):
     """The consistency level of a query.
 
+    A member remembers how far its log is committed, so that it can answer weak queries after a restart
+    without a quorum. These members remember nothing, and their weak queries wait for a leader:
+
+    * a new member, and one whose log is in memory or whose store has no watermark, such as a store on a
+      server without a data directory;
+    * a member whose log was reset, restored from a backup, recovered by force, copied or moved to
+      another store;
+    * a member whose store has lost the remembered entry, is known to be rolled back, or is untrusted
+      after a failed sync.
+
+    The same rules hold for clients and for serializable reads on the etcd port. Without a quorum, a
+    client moves to a member that has loaded its state. The reads of a collection never wait, so they
+    raise `QueryOffline` at once.
+
     Attributes:
         WEAK: Read this node's state, at once unless slow queries are waiting. The result may be stale,
             but the read works without a leader. After a join, it waits until the node has replayed what it
