@@ -147,7 +147,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: voters_dropped, severity: warning}
             exp_annotations:
               summary: "A group on a has lost voters, and tolerates fewer failures"
-              description: "Start the missing nodes or add new ones; see The group has shrunk in the runbook."
+              description: "Start the missing nodes or add new ones. `mosaik status` says how to keep the smaller group."
 
   - name: MosaikMemberStranded
     interval: 15s
@@ -163,7 +163,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: stranded_peer, severity: warning}
             exp_annotations:
               summary: "A node holds the log of an earlier cluster, as seen by a"
-              description: "It cannot join until that log is discarded; see A member is stranded in the manual."
+              description: "It cannot join until that log is discarded; see 'A member is stranded' in the runbook."
 
   - name: MosaikMemberLagging
     interval: 15s
@@ -323,7 +323,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: memory_low, severity: warning}
             exp_annotations:
               summary: "a is running out of memory"
-              description: "Give it more memory before the system kills it, or delete data; see Memory is low in the runbook."
+              description: "Give it more memory before the system kills it, or delete data; see 'Memory is low' in the runbook."
 
   - name: MosaikDiskLow
     interval: 15s
@@ -339,7 +339,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: disk_low, severity: warning}
             exp_annotations:
               summary: "a is running out of disk space"
-              description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+              description: "Enlarge the volume, or delete what else fills it; see 'Disk space is low' in the runbook."
 
   - name: MosaikDiskFillingUp
     interval: 5m
@@ -380,12 +380,12 @@ tests:
         exp_alerts:
           - exp_labels: {job: mosaik, instance: a, volume: /data, severity: warning}
             exp_annotations:
-              summary: "/data on a will be full within two days"
-              description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+              summary: "/data on a will be full within two days, at the rate of the last six hours"
+              description: "Enlarge the volume, or delete what else fills it; see 'Disk space is low' in the runbook."
           - exp_labels: {job: mosaik, instance: b, volume: /data, severity: warning}
             exp_annotations:
-              summary: "/data on b will be full within two days"
-              description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+              summary: "/data on b will be full within two days, at the rate of the last six hours"
+              description: "Enlarge the volume, or delete what else fills it; see 'Disk space is low' in the runbook."
 
   - name: MosaikQuotaReached
     interval: 15s
@@ -486,11 +486,11 @@ tests:
           - exp_labels: {job: mosaik, instance: a, group: g, kind: query, method: total, limit: time, severity: warning}
             exp_annotations:
               summary: "total uses over half of a limit on a"
-              description: "It will fail at the limit. `mosaik status` has the remedy; see A call is near a limit in the runbook."
+              description: "It will fail at the limit. `mosaik status` has the remedy."
           - exp_labels: {job: mosaik, instance: c, code: call_near_limit, severity: warning}
             exp_annotations:
               summary: "A method uses over half of a limit on c"
-              description: "It will fail at the limit. `mosaik status` has the remedy; see A call is near a limit in the runbook."
+              description: "It will fail at the limit. `mosaik status` has the remedy."
 
   - name: MosaikCallFailing
     interval: 15s
@@ -511,11 +511,11 @@ tests:
           - exp_labels: {job: mosaik, instance: a, group: g, kind: query, method: total, severity: warning}
             exp_annotations:
               summary: "total keeps failing on a"
-              description: "That node's log has the error; see A call keeps failing in the runbook."
+              description: "That node's log has the error, and `mosaik status` has the remedy."
           - exp_labels: {job: mosaik, instance: c, code: call_failing, severity: warning}
             exp_annotations:
               summary: "A method keeps failing on c"
-              description: "That node's log has the error; see A call keeps failing in the runbook."
+              description: "That node's log has the error, and `mosaik status` has the remedy."
 
   - name: MosaikTimerFailing
     interval: 15s
@@ -691,7 +691,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: backup_lagging, severity: critical}
             exp_annotations:
               summary: "The backup of a is more than five minutes behind"
-              description: "The node's status has the details; see The backup has a problem in the runbook."
+              description: "The node's status has the details and the remedy."
 
   - name: MosaikBackupFailing
     interval: 15s
@@ -707,7 +707,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: backup_failing, severity: warning}
             exp_annotations:
               summary: "a cannot use its backup as it should"
-              description: "The node's status has the details; see The backup has a problem in the runbook."
+              description: "The node's status has the details and the remedy."
 
   - name: MosaikBackupGap
     interval: 15s
@@ -723,7 +723,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: backup_gap, severity: warning}
             exp_annotations:
               summary: "The backup of a has a gap"
-              description: "The node's status has the details; see The backup has a problem in the runbook."
+              description: "The node's status has the details and the remedy."
 
   - name: MosaikBackupStopped
     interval: 15s
@@ -739,7 +739,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: backup_forked, severity: critical}
             exp_annotations:
               summary: "a has stopped its backup"
-              description: "The node's status has the details; see The backup has a problem in the runbook."
+              description: "The node's status has the details and the remedy."
 
   - name: MosaikBackupCorrupt
     interval: 15s
@@ -755,7 +755,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: backup_corrupt, severity: critical}
             exp_annotations:
               summary: "The backup of a has failed its verification"
-              description: "The node's status has the details; see The backup has a problem in the runbook."
+              description: "The node's status has the details and the remedy."
 
   - name: MosaikFilesLost
     interval: 15s
@@ -771,7 +771,7 @@ tests:
           - exp_labels: {job: mosaik, instance: a, code: files_lost, severity: critical}
             exp_annotations:
               summary: "Files of a are lost or unreadable"
-              description: "Do not kill the node. Its log names the files; see Lost files in the runbook."
+              description: "Do not kill the node. Its log names the files; see 'Lost files' in the runbook."
 
   - name: MosaikFrequentLeaderChanges
     interval: 15s
@@ -790,7 +790,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: mosaik, instance: a, severity: warning}
             exp_annotations:
-              summary: "The leader changes often, as seen by a"
+              summary: "The leader has changed over four times per group in 15 minutes, as seen by a"
               description: "Look for slow disks, stalled event loops and packet loss, or raise election_timeout."
 
   - name: MosaikProposalsFailing
@@ -812,7 +812,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: mosaik, instance: a, severity: warning}
             exp_annotations:
-              summary: "More than 1% of the commands submitted through a fail"
+              summary: "More than 1% of the commands submitted through a are rejected or have an unknown outcome"
               description: "The group is overloaded or keeps losing its leader."
 
   - name: MosaikSlowDisk

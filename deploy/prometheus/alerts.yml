@@ -81,7 +81,7 @@ groups:
           severity: warning
         annotations:
           summary: "A group on {{ $labels.instance }} has lost voters, and tolerates fewer failures"
-          description: "Start the missing nodes or add new ones; see The group has shrunk in the runbook."
+          description: "Start the missing nodes or add new ones. `mosaik status` says how to keep the smaller group."
 
       - alert: MosaikMemberStranded
         expr: mosaik_problems{code=~"stranded|stranded_peer"} > 0
@@ -90,7 +90,7 @@ groups:
           severity: warning
         annotations:
           summary: "A node holds the log of an earlier cluster, as seen by {{ $labels.instance }}"
-          description: "It cannot join until that log is discarded; see A member is stranded in the manual."
+          description: "It cannot join until that log is discarded; see 'A member is stranded' in the runbook."
 
       - alert: MosaikMemberLagging
         expr: mosaik_problems{code="member_lagging"} > 0
@@ -179,7 +179,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is running out of memory"
-          description: "Give it more memory before the system kills it, or delete data; see Memory is low in the runbook."
+          description: "Give it more memory before the system kills it, or delete data; see 'Memory is low' in the runbook."
 
       - alert: MosaikDiskLow
         expr: mosaik_problems{code="disk_low"} > 0
@@ -188,7 +188,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is running out of disk space"
-          description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+          description: "Enlarge the volume, or delete what else fills it; see 'Disk space is low' in the runbook."
 
       # The log grows and is pruned in turns, so this follows the trend of six hours. The second condition
       # waits for five hours of samples, and the third ends the alert once the growth has stopped.
@@ -201,8 +201,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.volume }} on {{ $labels.instance }} will be full within two days"
-          description: "Enlarge the volume, or delete what else fills it; see Disk space is low in the runbook."
+          summary: "{{ $labels.volume }} on {{ $labels.instance }} will be full within two days, at the rate of the last six hours"
+          description: "Enlarge the volume, or delete what else fills it; see 'Disk space is low' in the runbook."
 
       - alert: MosaikQuotaReached
         expr: mosaik_problems{code="quota_reached"} > 0
@@ -253,7 +253,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.method `A method` }} uses over half of a limit on {{ $labels.instance }}"
-          description: "It will fail at the limit. `mosaik status` has the remedy; see A call is near a limit in the runbook."
+          description: "It will fail at the limit. `mosaik status` has the remedy."
 
       - alert: MosaikCallFailing
         expr: mosaik_call_failures > 0 or on (job, instance) mosaik_problems{code="call_failing"} > 0
@@ -262,7 +262,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.method `A method` }} keeps failing on {{ $labels.instance }}"
-          description: "That node's log has the error; see A call keeps failing in the runbook."
+          description: "That node's log has the error, and `mosaik status` has the remedy."
 
       - alert: MosaikTimerFailing
         expr: mosaik_problems{code=~"timer_failed|backfill_stopped|schema_work_stopped"} > 0
@@ -359,7 +359,7 @@ groups:
           severity: critical
         annotations:
           summary: "The backup of {{ $labels.instance }} is more than five minutes behind"
-          description: "The node's status has the details; see The backup has a problem in the runbook."
+          description: "The node's status has the details and the remedy."
 
       - alert: MosaikBackupFailing
         expr: mosaik_problems{code=~"backup_failing|backup_keys_differ|backup_shared|backup_split"} > 0
@@ -368,7 +368,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot use its backup as it should"
-          description: "The node's status has the details; see The backup has a problem in the runbook."
+          description: "The node's status has the details and the remedy."
 
       - alert: MosaikBackupGap
         expr: mosaik_problems{code="backup_gap"} > 0
@@ -377,7 +377,7 @@ groups:
           severity: warning
         annotations:
           summary: "The backup of {{ $labels.instance }} has a gap"
-          description: "The node's status has the details; see The backup has a problem in the runbook."
+          description: "The node's status has the details and the remedy."
 
       - alert: MosaikBackupStopped
         expr: mosaik_problems{code=~"backup_forked|backup_unencrypted"} > 0
@@ -386,7 +386,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has stopped its backup"
-          description: "The node's status has the details; see The backup has a problem in the runbook."
+          description: "The node's status has the details and the remedy."
 
       - alert: MosaikBackupCorrupt
         expr: mosaik_problems{code="backup_corrupt"} > 0
@@ -395,7 +395,7 @@ groups:
           severity: critical
         annotations:
           summary: "The backup of {{ $labels.instance }} has failed its verification"
-          description: "The node's status has the details; see The backup has a problem in the runbook."
+          description: "The node's status has the details and the remedy."
 
       - alert: MosaikFilesLost
         expr: mosaik_problems{code=~"files_lost|files_unchecked|snapshot_missing"} > 0
@@ -404,7 +404,7 @@ groups:
           severity: critical
         annotations:
           summary: "Files of {{ $labels.instance }} are lost or unreadable"
-          description: "Do not kill the node. Its log names the files; see Lost files in the runbook."
+          description: "Do not kill the node. Its log names the files; see 'Lost files' in the runbook."
 
       - alert: MosaikFrequentLeaderChanges
         expr: increase(mosaik_leader_changes_total[15m]) / (mosaik_groups > 0) > 4
@@ -412,7 +412,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The leader changes often, as seen by {{ $labels.instance }}"
+          summary: "The leader has changed over four times per group in 15 minutes, as seen by {{ $labels.instance }}"
           description: "Look for slow disks, stalled event loops and packet loss, or raise election_timeout."
 
       - alert: MosaikProposalsFailing
@@ -423,7 +423,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "More than 1% of the commands submitted through {{ $labels.instance }} fail"
+          summary: "More than 1% of the commands submitted through {{ $labels.instance }} are rejected or have an unknown outcome"
           description: "The group is overloaded or keeps losing its leader."
 
       - alert: MosaikSlowDisk

@@ -22,6 +22,7 @@ from mosaik.protocol.reports.backup import BackupReport
 from mosaik.protocol.reports.group import GroupReport, MemberReport
 from mosaik.services.status.limits import NODE_LIMITS
 from mosaik.services.status.problems.catalog import CATALOG
+from mosaik.state_machine.protocol.call_health import MAX_REPORTS
 from mosaik.streams import StreamStats
 
 try:
@@ -62,7 +63,10 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "online": ("1 if this node has a leader and has caught up.", lambda group: group.online),
     "term": ("The current Raft term.", lambda group: group.term),
     "last_index": ("The index of the last entry in the log.", lambda group: group.last_index),
-    "commit_index": ("The highest index known to be committed.", lambda group: group.commit_index),
+    "commit_index": (
+        "The highest index known to be committed. Its rate is the throughput in log entries.",
+        lambda group: group.commit_index,
+    ),
     "applied_index": ("The index of the last applied entry.", lambda group: group.applied),
     "apply_lag_seconds": (
         "How long the oldest entry that is committed and stored here has waited to be applied.",
@@ -70,15 +74,16 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     ),
     "machine_version": ("The machine's active version.", lambda group: group.machine_version),
     "log_entries": (
-        "Entries in the log that are not pruned.",
+        "Entries in the log that are not pruned. Absent while the store is closed.",
         lambda group: group.log.last_index - group.log.pruned_index if group.log else None,
     ),
     "log_bytes": (
-        "The size of the log's store, which other groups may share.",
+        "The size of the log's whole store, which other groups may share. Absent if it is not known.",
         lambda group: group.log.size if group.log else None,
     ),
     "log_since_snapshot_bytes": (
-        "The size of the entries that were applied after the newest snapshot.",
+        "The size of the entries that were applied after the newest snapshot. The store also holds those "
+        "since the oldest snapshot that is kept.",
         lambda group: group.bytes_since_snapshot,
     ),
     "snapshot_index": (
@@ -98,9 +103,18 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "watchers": ("Watch requests waiting on this node.", lambda group: group.watchers),
     "leases": ("Leases in a KeyValue store.", lambda group: group.leases),
     "state_bytes": ("The size of a KeyValue store.", lambda group: group.state_bytes),
-    "quota_bytes": ("A KeyValue store's quota, or 0.", lambda group: group.quota_bytes),
-    "row_memory_bytes": ("Memory of a Machine's rows.", lambda group: group.row_memory_bytes),
-    "page_file_bytes": ("The page file's size, or 0.", lambda group: group.page_file_bytes or 0),
+    "quota_bytes": (
+        "The size at which a KeyValue store refuses to grow, or 0.",
+        lambda group: group.quota_bytes,
+    ),
+    "row_memory_bytes": (
+        "An estimate of the memory of a Machine's rows, including their decoded values.",
+        lambda group: group.row_memory_bytes,
+    ),
+    "page_file_bytes": (
+        "The size of the file that keeps idempotency keys and rows on disk, or 0.",
+        lambda group: group.page_file_bytes or 0,
+    ),
     "idempotency_keys": ("Idempotency keys remembered.", lambda group: group.idempotency_keys),
     "max_idempotency_keys": (
         "The most idempotency keys that the group can remember.",
@@ -119,7 +133,8 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
         lambda group: group.tasks.held if group.tasks else None,
     ),
     "tasks_overdue_seconds": (
-        "The longest time that a task has waited while it was due and next in its queue.",
+        "The longest time that a due task has waited for a free slot, or directly behind the running task of "
+        "its queue.",
         lambda group: group.tasks.overdue_seconds if group.tasks else None,
     ),
     "tasks_bytes": (
@@ -131,28 +146,52 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
 #: The gauges of a continuous backup: their help and their value.
 _BACKUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[BackupReport], float]]]] = {
     "lag_seconds": (
-        "The age of the oldest applied entry that the backup lacks, or 0.",
+        "The age of the oldest applied entry that the backup lacks, or 0. A follower lists the backup once a "
+        "minute, so its value can be a minute too high.",
         lambda it: it.lag,
     ),
     "recovery_index": ("The newest restorable index, or 0.", lambda it: it.recovery_index or 0),
     "recovery_timestamp_seconds": (
-        "The log time of the newest restorable state, or 0.",
+        "The log time of the newest restorable state, in seconds since 1970, or 0.",
         lambda it: it.recovery_time or 0,
     ),
     "oldest_timestamp_seconds": (
-        "The log time from which every later point is restorable, or 0.",
+        "The log time from which every later point is restorable. It is 0 if the backup reaches back to the "
+        "beginning of the log, or if nothing is restorable.",
         lambda it: it.ranges[-1].first_time if it.ranges else 0,
     ),
 }
 
 #: The gauges of memory and disks: their help, the kinds of resource that they show, and the field.
 _RESOURCE_GAUGES: Final = {
-    "memory_limit_bytes": ("The memory limit closest to being reached.", {"memory"}, "size"),
-    "memory_available_bytes": ("Memory left under the limit.", {"memory"}, "available"),
-    "memory_snapshot_bytes": ("Memory that snapshots may need.", {"memory"}, "snapshot_room"),
-    "disk_size_bytes": ("The size of a volume or an LMDB map.", {"disk", "map"}, "size"),
+    "memory_limit_bytes": (
+        "The machine's memory, the limit of the node's control group or of an ancestor, or ulimit -v, "
+        "whichever is closest to being reached.",
+        {"memory"},
+        "size",
+    ),
+    "memory_available_bytes": (
+        "Memory that all processes under the limit have left. The page cache counts, and swap does not.",
+        {"memory"},
+        "available",
+    ),
+    "memory_snapshot_bytes": (
+        "Memory that snapshots may need: a copy of each group's state, and the snapshot itself if snapshots "
+        "are kept in memory.",
+        {"memory"},
+        "snapshot_room",
+    ),
+    "disk_size_bytes": (
+        "The size of a volume, less what is reserved for root, or an LMDB store's max_map_size.",
+        {"disk", "map"},
+        "size",
+    ),
     "disk_available_bytes": ("The free space of a volume or map.", {"disk", "map"}, "available"),
-    "disk_snapshot_bytes": ("Space that snapshots may need.", {"disk", "map"}, "snapshot_room"),
+    "disk_snapshot_bytes": (
+        "Space that snapshots may need: the size of the last snapshots and of the log entries since.",
+        {"disk", "map"},
+        "snapshot_room",
+    ),
     "disk_inodes": ("The number of files that a volume can hold, if limited.", {"inodes"}, "size"),
     "disk_inodes_available": ("The free inodes of a volume.", {"inodes"}, "available"),
 }
@@ -161,7 +200,10 @@ _RESOURCE_GAUGES: Final = {
 _COUNTERS: Final = {
     "entries_applied": "Log entries applied, including those that are replayed at a start.",
     "commands_failed": "Commands of a Machine that failed with CommandFailed while this node led.",
-    "queries_witnessed": "Strong queries that this node, as the leader, served as witness reads.",
+    "queries_witnessed": (
+        "Strong queries of worker processes that this node, as the leader, served as witness reads, without "
+        "a round of messages to the other voters."
+    ),
     "elections": "Terms in which this node was a candidate. Pre-votes do not count.",
     "leader_changes": "Times that this node learned of a leader.",
     "store_failures": "Failures after which a store was reopened.",
@@ -198,9 +240,19 @@ _STREAM_METRICS: Final[Mapping[str, tuple[str, Callable[[StreamStats], float]]]]
     "items_total": ("Items that the application sent or took.", lambda it: it.items),
     "bytes_total": ("Encoded bytes that the application sent or took.", lambda it: it.size),
     "missed_items_total": ("Items lost in gaps, over all channels.", lambda it: it.missed),
-    "channel_errors_total": ("Channels that were refused or failed.", lambda it: it.errors),
-    "buffered_bytes": ("Bytes in the stream's buffer.", lambda it: it.buffered),
-    "channels": ("Connected channels.", lambda it: sum(each.is_connected for each in it.channels)),
+    "channel_errors_total": (
+        "Channels that were refused or failed. The node's log has the reasons.",
+        lambda it: it.errors,
+    ),
+    "buffered_bytes": (
+        "Bytes in the stream's buffer. A full buffer at a producer is normal, because it keeps items for "
+        "consumers that reconnect.",
+        lambda it: it.buffered,
+    ),
+    "channels": (
+        "Connections between one producer and one consumer. /status lists them.",
+        lambda it: sum(each.is_connected for each in it.channels),
+    ),
 }
 
 
@@ -289,7 +341,8 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
     denied = {reason: getattr(counters, f"denied_{reason}") for reason in reasons}
     yield _counter(
         "clients_denied",
-        "Client connections and requests that were refused because of their credential.",
+        "Client connections and requests that were refused, because their credential was expired, revoked, "
+        "foreign or insufficient.",
         "reason",
         denied,
     )
@@ -301,7 +354,8 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
     )
     yield _counter(
         "bonds_refused",
-        "Bonds with members that were refused or ended, by close code.",
+        "Connections with members that were refused or ended, by close code. One that names no group counts "
+        "once for each group of the node.",
         "reason",
         status.refused,
     )
@@ -348,7 +402,8 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
     )
     yield _gauge(
         "group_expiry_seconds",
-        "Time until this node's ticket, or the first credential or certificate, expires.",
+        "Time until this node's ticket, or the first credential or certificate, expires. It is negative "
+        "after the expiry, and +Inf if nothing of that kind expires.",
         ("group", "kind"),
         [
             ((name, kind), _time_left(each, kind))
@@ -423,13 +478,15 @@ def _calls(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
     calls = [((name, it.kind, it.method), it) for name, group in groups for it in group.calls]
     yield _gauge(
         "call_limit_used_ratio",
-        "The fraction of a limit that a method has recently used on this node, if over half.",
+        "The fraction of a limit that a method with the problem call_near_limit has recently used on this "
+        f"node. Only the {MAX_REPORTS} highest values are shown.",
         (*labels, "limit"),
         [((*names, each.limit), each.used) for names, each in calls if each.limit],
     )
     yield _gauge(
         "call_failures",
-        "The failures of a method that keeps failing on this node.",
+        "The failures on this node of a method with the problem call_failing. Only the "
+        f"{MAX_REPORTS} highest values are shown.",
         labels,
         [(names, each.count) for names, each in calls if not each.limit],
     )
@@ -457,10 +514,15 @@ def _task_functions(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metri
     yield _gauge("task_paused", "1 while a task function is paused.", labels, paused)
     overdue = [(names, each.overdue_seconds) for names, each in functions]
     yield _gauge(
-        "task_overdue_seconds", "The age of a function's oldest due task.", labels, overdue
+        "task_overdue_seconds",
+        "The age of a function's oldest due task, even if the function is paused or the tasks are held.",
+        labels,
+        overdue,
     )
     durations = HistogramMetricFamily(
-        "mosaik_task_duration_seconds", "Time that a task ran on this node.", labels=labels
+        "mosaik_task_duration_seconds",
+        "Time that a task ran on this node, whatever the outcome.",
+        labels=labels,
     )
     for name, group in groups:
         for each in group.tasks.functions if group.tasks else ():
@@ -492,7 +554,7 @@ def _member_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric
     )
     yield _gauge(
         "member_lag_entries",
-        "Committed entries that the member lacks.",
+        "Committed entries that the member lacks. Absent until it has replied to this leader.",
         labels,
         [(names, member.lag) for names, member in members if member.lag is not None],
     )

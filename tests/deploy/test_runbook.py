@@ -282,7 +282,7 @@ def test_cluster_returns_to_the_state_before_a_bad_release(site: Site) -> None:
 
 
 def test_node_of_a_second_cluster_is_reported_and_rejoins(site: Site) -> None:
-    set_aside, start = procedure("Split cluster")
+    reset, start = procedure("Split cluster")
     (back_up,) = procedure("Back up")
     stop, restore, _ = procedure("Restore under systemd")
     kept, _, stray = site.nodes
@@ -295,7 +295,7 @@ def test_node_of_a_second_cluster_is_reported_and_rejoins(site: Site) -> None:
     site.follow(stray, restore, BACKUP=backup)
     wait_for(lambda: "is split" in kept.attempt(["mosaik", "status"], {}, directory=DIRECTORY)[1])
 
-    site.follow(stray, set_aside)
+    site.follow(stray, reset, BACKUP=f"{STATE}/split.backup")
     site.follow(stray, start)
     site.check(kept)
     with site.load() as load:

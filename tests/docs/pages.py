@@ -70,8 +70,7 @@ def section_commands(page: Path, heading: str) -> list[list[str]]:
 
 def procedure(heading: str) -> list[list[str]]:
     """Return the commands of a section of the runbook, or of a page to which the runbook leads."""
-    guides = [DOCS / "how-to" / f"{name}.md" for name in ("runbook", "recover", "upgrade-mosaik")]
-    pages = [*guides, DOCS / "reference" / "problems.md"]
+    pages = [DOCS / "how-to" / f"{name}.md" for name in ("runbook", "recover", "upgrade-mosaik")]
     (page,) = [page for page in pages if f"## {heading}\n" in page.read_text()]
     return section_commands(page, heading)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import asyncio
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from types import CodeType
 from typing import Any
@@ -24,6 +25,14 @@ SLOW_PAGES = {"testing.md", "search-for-bugs.md", "join-a-group.md"}
 FENCE = re.compile(r"^ *```(.*)$", re.MULTILINE)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
+PAGE_PATH = re.compile(r"\b((?:docs|design)/[\w/-]+\.md)\b(?:#([\w-]+))?")
+#: A heading, in quotes or after "see" or "follow", and the place that is said to have it.
+MENTION = re.compile(
+    r"""(?:"([^"]+)"|'([^']+)'|(?:[Ss]ee|[Ff]ollow) ([A-Z][\w ]+?)) in (?:mosaik's )?`*"""
+    r"(the runbook|the manual|(?:docs|design)/[\w/-]+\.md)"
+)
+PLACES = {"the runbook": [DOCS / "how-to/runbook.md"], "the manual": [*DOCS.rglob("*.md")]}
+NOT_SHIPPED = {"__pycache__", "build", "node_modules", "target"}
 
 
 @pytest.fixture
@@ -88,13 +97,60 @@ def test_navigation_lists_every_guide() -> None:
     assert not set(DOCS.glob("how-to/*.md")) - {DOCS / page for page in listed}
 
 
-def test_runbook_links_to_every_section_that_a_message_or_alert_names() -> None:
-    sources = [*ROOT.glob("mosaik/**/*.py"), ROOT / "deploy/prometheus/alerts.yml"]
-    mention = re.compile(r"""(?:[Ss]ee|follow) ["']?([A-Z][\w ]+?)["']? in the runbook""")
-    titles = {title for path in sources for title in mention.findall(path.read_text("utf-8"))}
-    runbook = (DOCS / "how-to/runbook.md").read_text()
-    assert titles
-    assert {title for title in titles if f"[{title}](" not in runbook} == set()
+def test_every_heading_and_page_that_the_code_names_exists() -> None:
+    texts = [(path, text) for path in shipped_files() for text in texts_of(path)]
+    assert any(MENTION.search(text) for _, text in texts)
+    broken = {f"{path.relative_to(ROOT)}: {it}" for path, text in texts for it in missing_in(text)}
+    assert sorted(broken) == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        """text = ('see "No such '\n'heading" in the '\nf'runbook. {more}')""",
+        '''"""It follows "No such\n    heading" in the manual."""''',
+        "# See No such heading\n# in the runbook.",
+        """text = "see 'Lost files' in mosaik's docs/glossary.md" """,
+        """text = ("see docs/how-to/"\n"no-such-page.md")""",
+        "# docs/how-to/runbook.md#no-such-heading",
+    ],
+)
+def test_name_of_a_missing_heading_or_page_is_found(source: str, tmp_path: Path) -> None:
+    path = tmp_path / "module.py"
+    path.write_text(source)
+    assert [it for text in texts_of(path) for it in missing_in(text)]
+
+
+def shipped_files() -> Iterator[Path]:
+    """Yield the files of the package, the examples and the deployments."""
+    for top in ("mosaik", "examples", "deploy"):
+        for directory, names, files in (ROOT / top).walk():
+            names[:] = [it for it in names if it[0] != "." and it not in NOT_SHIPPED]
+            yield from filter(Path.is_file, (directory / it for it in files))
+
+
+def texts_of(path: Path) -> list[str]:
+    """Return a file's text, or a module's comments and strings, each joined into one line."""
+    texts = [source := path.read_text("utf-8", errors="replace")]
+    if path.suffix == ".py":
+        # The parser joins the parts of a string that is split over lines.
+        values = [it.value for it in ast.walk(ast.parse(source)) if isinstance(it, ast.Constant)]
+        comments = "\n".join(re.findall(r"(?:^|\s)(#:? .*)", source))
+        texts = [comments, *(it for it in values if isinstance(it, str))]
+    return [re.sub(r"\s*\n\s*(#:? )?", " ", text) for text in texts]
+
+
+def missing_in(text: str) -> Iterator[str]:
+    """Yield each mention of a page or a heading that does not exist."""
+    for found in PAGE_PATH.finditer(text):
+        page, anchor = ROOT / found[1], found[2]
+        if not page.exists() or (anchor and anchor not in anchors(page)):
+            yield found[0]
+    for found in MENTION.finditer(text):
+        *titles, place = found.groups()
+        pages = [page for page in PLACES.get(place, [ROOT / place]) if page.exists()]
+        if not any({*titles} & {*HEADING.findall(page.read_text("utf-8"))} for page in pages):
+            yield found[0]
 
 
 def anchors(page: Path) -> set[str]:

@@ -69,6 +69,6 @@ def on_status(core: Core) -> None:
         core.stranded.reported = core.cluster_id, cluster_id
         core.report_quorum_lost(
             f"{core.cluster_id[:5].hex()} has no leader, and the group now runs as {cluster_id[:5].hex()}. "
-            'It was probably created again without this node; see "A member is stranded" in the manual',
+            'It was probably created again without this node; see "A member is stranded" in the runbook',
             has_new_cause=True,
         )

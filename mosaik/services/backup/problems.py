@@ -23,7 +23,8 @@ BACKUP_PROBLEMS: Final = {
         "warning",
         "The backup cannot restore the indices {first:,} to {last:,}. Later ones are not affected.",
         "The log was pruned before it was shipped, or objects were deleted. To outlast a longer outage, "
-        "raise [backup] hold or enlarge the volume. Each member reports this for a day.",
+        "raise [backup] hold or enlarge the volume. Check that a share is mounted, and that no lifecycle "
+        "rule deletes current objects. Each member reports this for a day.",
     ),
     "backup_forked": (
         "critical",
@@ -64,6 +65,42 @@ BACKUP_PROBLEMS: Final = {
         "The member {member} reports a problem of the backup: {problems}.",
         "See that member's own status and log.",
     ),
+}
+
+BACKUP_MEANINGS: Final = {
+    "backup_lagging": (
+        "The continuous backup lacks an entry that is more than five minutes old. If you lost every "
+        "member, you would lose the commands that the backup lacks."
+    ),
+    "backup_failing": (
+        "Two attempts in a row to list, write or maintain the backup have failed, or a call has not "
+        "returned for 20 seconds. A listing also fails if it ends early or its end has moved back, because "
+        "the server hides the newest objects or they were deleted. The members then delete no objects, and "
+        "upload deleted entries again."
+    ),
+    "backup_gap": (
+        "Some states before the newest restorable state cannot be restored. Nothing closes the gap."
+    ),
+    "backup_forked": (
+        "The entries in the backup differ from those in this node's log, as after a disk was cloned or "
+        "rolled back. The node has stopped uploading and deleting objects."
+    ),
+    "backup_corrupt": (
+        "An object of the backup has failed its verification on this node. The message names the object."
+    ),
+    "backup_keys_differ": (
+        "Within the last ten minutes, another member has uploaded to the backup with a different "
+        "encryption key."
+    ),
+    "backup_shared": (
+        "Within the last ten minutes, another cluster of the same group has uploaded to the same URL. "
+        "Neither touches the other's objects, but a restore has to choose one cluster."
+    ),
+    "backup_split": (
+        "The leader's uploads do not appear in the backup that this node sees, so the members write "
+        "separate backups."
+    ),
+    "member_backup_problem": "Another member reports a problem of the backup, and this node does not.",
 }
 
 

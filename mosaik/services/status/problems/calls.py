@@ -29,6 +29,19 @@ TEXTS: Final = {
     ),
 }
 
+MEANINGS: Final = {
+    "call_near_limit": (
+        "A command, query or backfill of a `Machine` has used over half of a limit three times on one "
+        "member. It still works, but will fail at the limit. The problem ends ten minutes after the last "
+        "such call."
+    ),
+    "call_failing": (
+        "A command or query has failed three times on one member, in a row or each within ten minutes of "
+        "the last. Every cause counts except `Rejected`, invalid arguments, and a size that the client "
+        "refused to send. The problem ends ten minutes after the last failure."
+    ),
+}
+
 _FEWER_ROWS: Final = f"{TIME_REMEDY}."
 _SMALLER_CALLS: Final = "Send the data in several calls."
 

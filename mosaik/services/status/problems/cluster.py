@@ -92,9 +92,9 @@ TEXTS: Final = {
     "split_cluster": (
         "critical",
         "The group is split into clusters that hold different commands: {clusters}.",
-        "They cannot be merged. Stop the clients, back up each cluster, and choose one. Stop all nodes "
-        "of the others, run `mosaik log reset` on each, list the chosen nodes under bootstrap, and "
-        "start them again.",
+        "They cannot be merged. Stop the clients, and choose the cluster to keep. Stop all nodes of the "
+        "others, and run `mosaik log backup` and `mosaik log reset` on each. Then list the chosen nodes "
+        'under bootstrap, and start them again. See "Split cluster" in the runbook.',
     ),
     "stranded": (
         "critical",
@@ -120,8 +120,40 @@ TEXTS: Final = {
         "critical",
         "The state of {member} differs from this node's at index {index}.",
         "Find the cause, such as a StateMachine that is not deterministic. Then replace the members that "
-        "differ from the majority.",
+        'differ from the majority; see "A member has diverged" in the runbook.',
     ),
+}
+
+MEANINGS: Final = {
+    "not_bootstrapped": "This node has no log, and has not found the other nodes or a leader.",
+    "awaiting_members": (
+        "A restored cluster refuses commands, because it has not yet had enough durable members, or its "
+        "second voter. `/readyz` succeeds meanwhile. "
+        'See "A restored cluster waits" in the runbook.'
+    ),
+    "no_quorum": "No majority of the voters is available.",
+    "quorum_at_risk": "A voter is unavailable, and one more failure loses the quorum.",
+    "voters_dropped": (
+        "The leader has removed absent voters, and the group has fewer voters than both `bootstrap_expect` "
+        "and `max_voters`. A voter that has left, or that you removed, does not count. `/readyz` succeeds "
+        "meanwhile."
+    ),
+    "zone_holds_quorum": "The members are in several zones, and one zone has half of the votes or more.",
+    "catching_up": "This node is replaying the log, or downloading or restoring a snapshot.",
+    "awaiting_vote": (
+        "This node is a new member that is due to become a voter, or to take a dead voter's place. "
+        "`/readyz` fails meanwhile."
+    ),
+    "split_cluster": "This node and its connected peers belong to several clusters that hold commands.",
+    "diverged": (
+        "Another member's state differs from this node's state, or this node is fenced because its state "
+        "differs from the majority's."
+    ),
+    "stranded": (
+        "This node holds the log of a cluster without a leader, and the group runs as another cluster. "
+        'See "A member is stranded" in the runbook.'
+    ),
+    "stranded_peer": "A connected node is stranded, and so cannot join this node's cluster.",
 }
 
 

@@ -57,6 +57,28 @@ TEXTS: Final = {
     ),
 }
 
+MEANINGS: Final = {
+    "idempotency_keys_full": (
+        "The group refuses new idempotency keys. The refusal applies to all keys, to the keys of one "
+        "credential, or to the keys without a scope."
+    ),
+    "idempotency_keys_nearly_full": (
+        f"The group has {NEARLY_FULL:.0%} of `max_idempotency_keys` or more, or a credential or scope has "
+        "as much of its share."
+    ),
+    "idempotency_scope_full": (
+        "One scope has used up its share of the idempotency keys. New keys are refused only in that scope."
+    ),
+    "idempotency_results_nearly_full": (
+        f"The results of idempotency keys take up {NEARLY_FULL:.0%} or more of the space that is allowed "
+        "for them."
+    ),
+    "idempotency_keys_in_memory": (
+        f"Idempotency keys and their results take up {_MANY_KEY_BYTES >> 20} MiB of memory or more, because "
+        "this node has no durable log or no data directory."
+    ),
+}
+
 
 def result_problems(running: RunningGroup) -> Iterator[Problem]:
     """Yield a problem if idempotency keys and their stored results take too much room on this node."""

@@ -7,7 +7,7 @@ from msgspec.structs import asdict
 
 from mosaik.protocol.reports.group import Problem
 from mosaik.protocol.reports.limits import LimitReport
-from mosaik.services.status.limits import LIMITS, is_nearly_reached
+from mosaik.services.status.limits import LIMITS, NEARLY_FULL, is_nearly_reached
 from mosaik.services.status.problems.texts import describe
 
 TEXTS: Final = {
@@ -27,6 +27,15 @@ TEXTS: Final = {
         "The member {member} is near a limit of its connections, watches, open files or groups.",
         "Its own status names the limit and the remedy.",
     ),
+}
+
+MEANINGS: Final = {
+    "quota_reached": "The `KeyValue` store has reached its quota, and refuses to grow.",
+    "limit_nearly_reached": (
+        f"{NEARLY_FULL:.0%} of a limit that fills up over time is used, such as the limit on timers, tasks, "
+        "clients or open files. The message names the limit."
+    ),
+    "member_near_limit": "Another member reports `limit_nearly_reached` for a limit of its node.",
 }
 
 

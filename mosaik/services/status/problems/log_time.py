@@ -17,6 +17,10 @@ TEXTS: Final = {
     ),
 }
 
+MEANINGS: Final = {
+    "log_time_offset": "Log time is more than 10 seconds from this node's clock.",
+}
+
 
 def offset_problems(running: RunningGroup) -> Iterator[Problem]:
     """Yield a problem if the log's timestamps are more than a few seconds off this node's wall clock.

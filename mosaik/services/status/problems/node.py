@@ -40,8 +40,33 @@ TEXTS: Final = {
         "This node's state is {seconds:.0f} s behind its log. Its weak queries return old data, and its "
         "commands and strong queries may time out.",
         "That is normal shortly after it has joined or restarted. Otherwise check its CPU and whatever "
-        "`apply` waits for, and use another member meanwhile. If all members report this, write less.",
+        "`apply` waits for, and use another member meanwhile. If all members report this, write less. "
+        "Until they have caught up, do not restart a node or move the leadership, because a change of "
+        "leader takes lagging members offline.",
     ),
+}
+
+MEANINGS: Final = {
+    "ended": (
+        "An error has ended the group on this node. The problem is reported until the group's handles are "
+        "closed. "
+        'For an exception in a `StateMachine`, see "The state machine has raised" in the runbook.'
+    ),
+    "threads_delayed": (
+        "During writes, other threads kept computing for 3 seconds, so that the event loop had to wait 3 "
+        "ms for Python's interpreter lock. The thread that writes the log has to wait for that lock too."
+    ),
+    "loop_delayed": (
+        "During writes, the event loop was busy and ran 20 ms late, for 3 seconds. `PYTHONASYNCIODEBUG=1` "
+        "or a profiler finds the long callbacks. A slow leader delays the writes of all members, so first "
+        "move the leadership with `mosaik leader transfer`."
+    ),
+    "state_behind": (
+        f"An entry has been committed and stored on this node for over {LAG_SECONDS:g} seconds, and is "
+        "still not applied. Weak queries return old data, and other calls may time out. The node still "
+        "votes, and `/readyz` succeeds, because all members may lag together."
+    ),
+    "loop_stalled": "The node's event loop does not respond, so the rest of the status is out of date.",
 }
 
 #: What follows when peers cannot reach this node.

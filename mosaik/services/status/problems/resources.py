@@ -23,6 +23,19 @@ TEXTS: Final = {
     ),
 }
 
+MEANINGS: Final = {
+    "memory_low": (
+        "While this node takes a snapshot, the memory left would be less than a fifth of its limit and "
+        "less than 5 GiB."
+    ),
+    "disk_low": (
+        "While this node takes a snapshot, the space left on a volume or in an LMDB map would be less than "
+        "a fifth of its size and less than 5 GiB. The problem also appears if a volume's free inodes are "
+        "fewer than a fifth of all and fewer than 10,000."
+    ),
+    "member_resources_low": "Another member reports `memory_low` or `disk_low`.",
+}
+
 #: The problem of each kind of resource, and the specific part of its remedy.
 SHORTAGES: Final[dict[ResourceKind, tuple[str, str]]] = {
     "memory": ("memory_low", 'See "Memory is low" in the runbook.'),

@@ -25,8 +25,8 @@ TEXTS: Final = {
         "warning",
         "A timer's command `{command}` raised {error} in attempt {failures:,}, and will be tried again. "
         "Failing timers: {count}.",
-        "The leader's log has the traceback. Deploy a fix or correct the data, or use `mosaik timer list` "
-        "and `mosaik timer cancel`.",
+        "The leader's log has the traceback. Deploy a fix or correct the data. `mosaik timer list` shows "
+        "the key for `mosaik timer retry` and `mosaik timer cancel`.",
     ),
     "backfill_stopped": (
         "warning",
@@ -43,12 +43,14 @@ TEXTS: Final = {
         "warning",
         "No task runs, because this cluster was restored or recovered. Tasks waiting: {count:,}.",
         "They may have run before. Check `mosaik task list`, and cancel those that must not run again. "
-        "Then run `mosaik task release`, unless this is a copy for testing.",
+        'Then run `mosaik task release`, unless this is a copy for testing. See "Tasks are held" in the '
+        "runbook.",
     ),
     "task_paused": (
         "warning",
         "The task {name} is paused, because {reason}. Calls waiting: {count:,}.",
-        "`mosaik task list --function` shows its calls. Remove the cause, and use `mosaik task resume`.",
+        "`mosaik task list --function {name}` shows its calls. Remove the cause, and use "
+        "`mosaik task resume`.",
     ),
     "task_suspected": (
         "warning",
@@ -70,7 +72,8 @@ TEXTS: Final = {
     "task_unknown": (
         "warning",
         "The leader's code lacks the task {name}, so its calls and their queues wait.",
-        "Deploy code that has a task of that name, or use `mosaik task list` and `mosaik task cancel`.",
+        "Deploy code that has a task of that name, with `@task(name=...)` after a renaming. Or use `mosaik "
+        "task list` and `mosaik task cancel`.",
     ),
     "task_hung": (
         "warning",
@@ -101,6 +104,56 @@ TEXTS: Final = {
         "`mosaik task list` shows what runs before it. Raise the task's concurrency, split its queue, or "
         "make the runs faster.",
     ),
+}
+
+MEANINGS: Final = {
+    "timer_failed": (
+        "A timer's command has raised anything but `Rejected`, or has run for too long. It had no effect, "
+        "and is tried again at least every 5 minutes. The problem ends with the first attempt that "
+        "succeeds."
+    ),
+    "backfill_stopped": "A backfill has raised an exception. The message names the row.",
+    "schema_work_stopped": (
+        "The build of an index or the deletion of retired values has stopped at a row. The message names "
+        "the row."
+    ),
+    "tasks_held": "No task runs, because this cluster was restored or recovered.",
+    "task_paused": (
+        "A task function is paused, so none of its tasks starts. An operator has paused it, or one of its "
+        "tasks has killed leaders, or there is no room to keep its failures. There is no room if a "
+        "periodic task's failed run is kept while the tasks take over half of their limit, or any task's "
+        "failed command while they take over twice that limit."
+    ),
+    "task_suspected": (
+        "The leader vanished during several runs of a task in a row, so the task waits until it can run "
+        "alone. That takes up to 25 seconds after two lost runs, and 10 minutes after three."
+    ),
+    "task_failed": (
+        "Tasks have failed for good, and are kept until you retry or cancel them. Their queues go on "
+        "without them, so a retry runs after the tasks that were queued behind it."
+    ),
+    "periodic_task_failed": (
+        "The last run of a periodic task has failed. The problem ends with its next success."
+    ),
+    "task_unknown": (
+        "The leader's code lacks a task that has pending calls, so those calls and their queues wait. Only "
+        "the leader reports the problem."
+    ),
+    "task_hung": (
+        "A task's function is still running 3 seconds after its timeout or cancellation, and occupies a "
+        "slot."
+    ),
+    "task_awaits_code": (
+        "A task with `process=True` waits, because a file on the leader differs from the code that runs "
+        "there."
+    ),
+    "task_delays_node": (
+        "Tasks run on threads while this node reports `threads_delayed`. The problem also appears if, in "
+        "the last 5 minutes, the event loop was 0.1 seconds late while a task computed. The message names "
+        "the tasks."
+    ),
+    "tasks_overdue": f"A due task has waited for {_OVERDUE // 60} minutes, and has not started.",
+    "member_task_slow": "Another member reports `task_hung` or `task_delays_node`.",
 }
 
 

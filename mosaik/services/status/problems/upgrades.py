@@ -22,7 +22,7 @@ TEXTS: Final = {
         "warning",
         "This node is in safe mode: as the leader, it runs no timer or task, and refuses upgrades.",
         "Deploy a fix, or for a Machine, cancel the cause with `mosaik timer` or `mosaik task`. Then "
-        "restart the node without safe_mode.",
+        'restart the node without safe_mode. See "A timer or migration kills the leader" in the runbook.',
     ),
     "migrating": (
         "warning",
@@ -33,12 +33,15 @@ TEXTS: Final = {
     "migration_failed": (
         "warning",
         "The migration to version {version} failed with {error}, so the old version stays in force.",
-        "The node's log has the traceback. Deploy a fix, or correct the data and run `mosaik upgrade`.",
+        "The node's log has the traceback. Correct the data and run `mosaik upgrade`. Or deploy the "
+        "previous release, or a fix under the same version. Begin with this node, because a restart clears "
+        "the problem.",
     ),
     "schema_failed": (
         "warning",
         "The new schema is not in force, because {cause}.",
-        "The old schema stays in force. `mosaik upgrade` tries again, and prints the details.",
+        'The old schema stays in force. `mosaik upgrade` tries again, and prints the details. See "A row '
+        'does not fit" in the runbook.',
     ),
     "code_cannot_read": (
         "critical",
@@ -55,13 +58,51 @@ TEXTS: Final = {
     "calls_refused": (
         "critical",
         "Calls that worked before fail since a deployment: {reason}.",
-        "Start every member with the new code and run `mosaik upgrade`, which says what it waits for. "
-        "Or deploy the previous code again.",
+        "Start every member with the new code and run `mosaik upgrade`, which says what it waits for. A "
+        "rollback may then be impossible. Or deploy the previous code again on one voter, which then "
+        "leads.",
     ),
     "schemas_differ": (
         "warning",
         "No change of the schema is recorded until the members agree: {conflict}.",
-        "Start every member with the same release of the application.",
+        "Start every member with the same release of the application. `mosaik status --wait 120` fails "
+        "until then, so between two restarts, wait until `mosaik status` shows each node up and without lag.",
+    ),
+}
+
+MEANINGS: Final = {
+    "code_changed": (
+        "Under `mosaik node -- COMMAND`, the files on disk differ from the code that a member runs."
+    ),
+    "migrating": (
+        "The leader is migrating a `Machine` to a new version or schema. Commands wait, and queries "
+        "continue."
+    ),
+    "migration_failed": (
+        "The machine's `migrate` raised an exception on this node. Nothing has changed, and the old "
+        "version stays in force. This node does not try the migration again by itself."
+    ),
+    "schema_failed": (
+        "The schema changes of a new release cannot take effect, for example because a row does not fit or "
+        "a new unique index meets a duplicate."
+    ),
+    "code_cannot_read": (
+        "A row holds a value that this node's code does not allow, as after the rollback of a release that "
+        "added a value to an enum. Calls that read the row fail on this node. The node keeps voting, but "
+        "leads only if no other voter can."
+    ),
+    "calls_waiting": (
+        "Commands or queries that worked before a deployment wait for the new schema, or for another "
+        "leader."
+    ),
+    "calls_refused": (
+        "Commands or queries that worked before a deployment fail, or have waited for as long as their "
+        "default timeout. They need an addition that is not yet in force, and no voter with the previous "
+        "code can take over as the leader. The refused commands have no effect."
+    ),
+    "schemas_differ": (
+        "The members run code with different additions to a `Machine`. The group keeps serving, but the "
+        "leader puts no addition and no new version in force, so calls that need one wait or fail."
     ),
 }
 
