@@ -295,7 +295,21 @@ class NetworkError(MosaikError):
 
 
 class DialCause(StrEnum):
-    """The reason why a connection attempt failed."""
+    """The reason why a connection attempt failed.
+
+    Attributes:
+        DNS: Check the host name and the resolver.
+        REFUSED: Check that the peer runs, and check its `listen` address and port.
+        UNREACHABLE: Check the routes, and the peer's `advertise` address.
+        TIMEOUT: Check the firewalls, and whether the host is down or stalled.
+        TLS: Check whether another service uses the port, or a proxy terminates TLS.
+        OTHER_NETWORK: Check the network name on both nodes.
+        WRONG_PEER: Check whether another node has taken over the address, which is expected after a
+            replacement. For a client, check whether the node belongs to another cluster.
+        SELF: The address belongs to the dialing node itself. Check the peer's `advertise` address, unless
+            this node has replaced that peer.
+        OTHER: Read the error's message.
+    """
 
     DNS = "dns"
     REFUSED = "refused"
@@ -304,7 +318,6 @@ class DialCause(StrEnum):
     TLS = "tls"
     OTHER_NETWORK = "other network"
     WRONG_PEER = "wrong peer"
-    #: The address belongs to the dialing node itself.
     SELF = "self"
     OTHER = "other"
 

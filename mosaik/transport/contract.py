@@ -19,7 +19,30 @@ MAX_FIRST_FRAME: Final = 256 * 1024
 
 
 class CloseReason(IntEnum):
-    """The reason why a link was closed. The numbers are part of the wire protocol."""
+    """The reason why a link was closed. The numbers are part of the wire protocol.
+
+    Attributes:
+        INVALID_PROTOCOL: The peer does not serve the protocol.
+        DIFFERENT_NETWORK: The peer is in another network.
+        CANCELLED: The peer gave up the link, for example because it is closing the group.
+        UNEXPECTED_CLOSE: The connection was lost, or the peer had an internal error.
+        SUCCESS: The link ended normally.
+        GRACEFUL_SHUTDOWN: The peer shut down gracefully.
+        PROTOCOL_VIOLATION: The peer violated the protocol.
+        UNKNOWN_PEER: The node does not know the client's key, but has just started and may yet join its
+            group.
+        TOO_MANY: There are too many links.
+        STREAM_NOT_FOUND: The peer has stopped producing the stream.
+        INVALID_HANDSHAKE: The group handshake was malformed.
+        NOT_ALLOWED: The peer has no valid ticket.
+        GROUP_NOT_FOUND: The peer does not run the group.
+        INVALID_PROOF: The proof of the group key was wrong.
+        TIMEOUT: The handshake took more than 2 s, or the peer missed too many heartbeats.
+        SCHEMA_MISMATCH: The peer's commands of the same machine version differ, or a stream's type does.
+        INCOMPATIBLE_VERSION: The two nodes have no protocol version in common, because their releases of
+            mosaik are too far apart.
+        ALREADY_BONDED: Both sides dialed, and the other link was kept.
+    """
 
     INVALID_PROTOCOL = 100
     DIFFERENT_NETWORK = 101

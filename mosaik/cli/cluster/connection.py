@@ -40,18 +40,29 @@ Body = Callable[..., Awaitable[int | None]]
 
 
 class Exit(IntEnum):
-    """The exit statuses. docs/reference/cli.md lists them, and scripts depend on the numbers."""
+    """The exit statuses. Scripts depend on the numbers, and docs/reference/cli.md shows the comments."""
 
+    #: The command succeeded.
     OK = 0
+    #: The command failed or was refused. For a command that checks something, such as `mosaik status`, the
+    #: check failed.
     FAILED = 1
+    #: No member could be reached.
     UNREACHABLE = 3
+    #: Access was denied: a wrong key, a refused credential, an invalid ticket, or `allow_admin = false`.
     DENIED = 4
+    #: There is no such member, key, row, stream, timer or task.
     NOT_FOUND = 5
+    #: The outcome is unknown: the change may have been made. Check the state before you repeat the command.
     OUTCOME_UNKNOWN = 6
     # These four share their range with the statuses of the command that `mosaik lock` runs.
+    #: `mosaik lock` did not acquire the lock within `--wait`.
     LOCK_UNAVAILABLE = 75
+    #: `mosaik lock` lost the lock, and stopped its command.
     LOCK_LOST = 76
+    #: The command that was passed to `mosaik lock` or `mosaik node` cannot be run.
     CANNOT_RUN = 126
+    #: The command that was passed to `mosaik lock` or `mosaik node` does not exist.
     NO_SUCH_PROGRAM = 127
 
 

@@ -58,7 +58,12 @@ async def lock(
     forwarded to it. If the lock is lost, it and its children get SIGTERM, and SIGKILL a twentieth of
     the TTL later; on Windows they are killed at once. Children that outlive COMMAND are killed too.
 
-    Exits with the status of COMMAND, with 75 if the lock was not acquired, and with 76 if it was lost.
+    COMMAND cannot be stopped while `mosaik lock` itself is suspended. Neither can a child that has started
+    its own session, as a daemon does. COMMAND can read standard input, but has no controlling terminal, so
+    it cannot prompt for a password.
+
+    Exits with the status of COMMAND, or with 128 plus the number of the signal that ended it. Exits with 75
+    if the lock was not acquired, and with 76 if it was lost.
     """
     holder = f"{client.node_name} pid {os.getpid()}".encode()
     try:

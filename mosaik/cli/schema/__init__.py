@@ -31,7 +31,8 @@ from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.state_machine.protocol.schema_change import SchemaChange, Verdict
 
-#: The status if nothing could be compared. It is that of a usage error, because 1 is a verdict.
+#: The arguments or options are wrong. `mosaik schema` also exits with 2 for other failures, such as an
+#: unreadable file, so that its status 1 always means a failed check.
 _NOT_COMPARED: Final = 2
 _VERDICT_WIDTH: Final = max(map(len, Verdict)) + 2
 
@@ -51,8 +52,9 @@ def schema() -> None:
 def dump(machine: str) -> None:
     """Print the schema of the code as JSON.
 
-    Commit the output with each release, and check later code against it. It shows the defaults, except
-    for those of a secret type such as SecretStr.
+    Commit the output with each release, and check later code against it. It shows each default value, even
+    one that comes from the environment. It leaves out only times, UUIDs and values of a secret type such as
+    SecretStr.
     """
     with _input_errors():
         echo(format_file(describe_machine(_load(machine))))
@@ -75,8 +77,14 @@ def check(machine: str, against: Path | None, as_json: bool, **connection: Any) 
     has it. "if data fits" is possible if the stored values fit the new types. "needs mark" means that a node
     refuses the code until you edit it as the message says, for example by marking the change with a version.
 
-    Queries are compared only with a file. Timers, pending tasks and rows are compared only with a group. If a
-    change needs data that fits, a member checks the rows.
+    Every change of a query is free, and a warning follows a free change that callers may notice. After an
+    addition whose line says "(ends the way back)", the old code may be refused. For "if data fits", the
+    leader checks the stored values once every member runs the new code, and the status names a row that
+    does not fit. That verdict alone does not fail the check.
+
+    Queries are compared only with a file. Timers, pending tasks, rows and the names that earlier releases
+    removed are compared only with a group, so some verdicts differ between the two. If a change needs data
+    that fits, a member checks the rows, and a row that does not fit fails the check.
 
     Exits with status 0 if the code can be deployed, 1 if not, and another if nothing could be compared.
     """

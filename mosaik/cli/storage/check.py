@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from mosaik.testing.storage import Rule
 
 
-#: The exit status if nothing failed, but a declared guarantee was not verified.
+#: No rule of `mosaik storage check` failed, but a declared guarantee could not be verified and was not
+#: named with `--waive`.
 _NOT_VERIFIED: Final = 7
 #: The rules of ``--quick``: those that new stores fail most often, and that take at most seconds.
 _QUICK: Final = (
