@@ -1,6 +1,7 @@
 """The blocking client in processes that gevent has patched."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -27,6 +28,20 @@ def python(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=50)
 
 
+def without_addresses(text: str) -> str:
+    return re.sub(r" at 0x\w+", "", text)
+
+
+def complaint_about_thread_from_before_the_patch() -> str:
+    """Return what a fork prints without mosaik. The hook of gevent 26.9 fails for any such thread."""
+    program = (
+        "import os, threading; from gevent import monkey; "
+        "threading.Thread(target=threading.Event().wait, daemon=True).start(); "
+        "monkey.patch_all(); os.wait() if os.fork() else os._exit(0)"
+    )
+    return without_addresses(python("-c", program).stderr)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("loop", ["uvloop", pytest.param("asyncio", marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
@@ -40,7 +55,8 @@ def test_client_cooperates_with_greenlets_whenever_gevent_patches(
     program = "import runpy, sys; runpy.run_path(sys.argv.pop(1), run_name='__main__')"
     path = Path(__file__).with_name("gevent_program.py")
     done = python("-c", program, str(path), when, loop, network.addresses[0])
-    assert not done.stderr, done.stderr
+    expected = complaint_about_thread_from_before_the_patch() if when == "used" else ""
+    assert without_addresses(done.stderr) == expected
     assert (done.stdout, done.returncode) == ("timed out\nb'child'\n", 0)
     assert Lock(client, when + loop).state().holder is None
     assert Lock(client, f"{when}{loop}/ended").state().holder is None
