@@ -175,6 +175,8 @@ class GroupKey:
 
         The derived key does not reveal this key. Rotating this key rotates the derived keys too: deriving the
         same name from this key's `successor` gives the successor of the derived key.
+
+        The status, the dashboard and the log show ``name``, so do not use it as a secret.
         """
         label = name.encode()
         secret = hmac.digest(self._secret, _DERIVED + label, "sha256")
