@@ -69,7 +69,6 @@ nav:
       - how-to/use-a-client.md
       - how-to/run-tasks.md
       - how-to/inspect-the-state.md
-      - how-to/correct-rows.md
       - how-to/upgrade-an-application.md
       - how-to/search-for-bugs.md
       - how-to/implement-state-machine.md
@@ -79,7 +78,6 @@ nav:
       - how-to/watch-changes.md
       - how-to/use-collections.md
       - how-to/use-streams.md
-      - how-to/run-many-groups.md
       - how-to/move-from-etcd.md
   - Operate:
       - Run:
@@ -88,7 +86,6 @@ nav:
           - how-to/monitor.md
           - how-to/runbook.md
           - how-to/upgrade-mosaik.md
-          - how-to/use-read-leases.md
       - Keep the data:
           - how-to/back-up-and-move.md
           - how-to/recover.md
@@ -102,13 +99,9 @@ nav:
           - how-to/encrypt-at-rest.md
   - Understand:
       - explanation/guarantees.md
-      - explanation/consensus.md
       - explanation/membership.md
       - explanation/storage.md
-      - explanation/storage-faults.md
       - explanation/effects.md
-      - explanation/busy-applications.md
-      - faq.md
       - glossary.md
   - Reference:
       - Python API:
@@ -133,7 +126,6 @@ nav:
           - reference/groups.md
           - reference/machines.md
           - reference/types.md
-          - reference/clients.md
           - reference/etcd.md
       - Storage:
           - reference/storage-backends.md
@@ -142,7 +134,6 @@ nav:
       - In operation:
           - reference/configuration.md
           - reference/cli.md
-          - reference/problems.md
           - reference/metrics.md
           - reference/network.md
       - reference/limits.md
