@@ -293,7 +293,9 @@ def _find(scheme: str) -> EntryPoint:
     # empty.
     MetadataPathFinder().invalidate_caches()
     remedy = f"a package adds one by an entry point in the group {ENTRY_POINTS!r}"
-    if suggestion := nearest(scheme, known):
+    if scheme in {"file", "s3"}:
+        remedy += "; if the URL names a backup, `mosaik log restore --dry-run` lists its groups"
+    elif suggestion := nearest(scheme, known):
         remedy = f"did you mean {suggestion}?"
     raise StorageError(
         f"no storage backend is called {scheme!r}; known are {', '.join(known) or 'none'}; {remedy}"
