@@ -70,7 +70,8 @@ def node(
     The command gets the variable MOSAIK_PARENT_NODE, which holds paths and addresses but no secret.
     `mosaik.web.Member` reads it, and so do `Client.from_config()` and `Operator.from_config()` without a
     path. On Linux, the member also shares a directory `/dev/shm/mosaik-witness-*` with every client in the
-    command, whatever its user or credential, to speed up queries.
+    command, whatever its user or credential, to speed up queries. If the group requires tickets, set
+    [clients] identity_file and ticket_file for the command's clients.
 
     On SIGTERM or SIGINT, the member keeps serving until the command has exited, even if the signal went to
     all processes. Send SIGHUP to `mosaik node`, because a signal to the web server does not reach the
