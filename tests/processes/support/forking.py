@@ -122,6 +122,11 @@ async def main(how: str, url: str, root: Path) -> None:
         assert len(nodes) >= 10, nodes
         if how == "thread":
             pid = await asyncio.to_thread(fork, how, lambda: work(root, log))
+        elif how == "unwind":
+            # Not in this task: asyncio forgets it at the fork, and would then swallow the child's SystemExit.
+            forked = (loop := asyncio.get_running_loop()).create_future()
+            loop.call_soon(lambda: forked.set_result(fork(how, lambda: work(root, log))))
+            pid = await forked
         else:
             pid = fork(how, lambda: work(root, log))
         await asyncio.to_thread(os.waitpid, pid, os.WUNTRACED)
