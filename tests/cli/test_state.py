@@ -7,11 +7,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from mosaik import EncryptionKey, Machine, command
-from mosaik.cli import main
+from mosaik.cli import main, state
 from tests.client.settings import OVER_TLS
 from tests.replica.snapshots.sole_voter import running
 from tests.support.fakes import KEY
@@ -125,3 +126,39 @@ async def test_dump_shows_an_enum_in_a_result_as_it_does_in_a_row(run: Run, tmp_
     assert '-> "ON"\n' in await run("log dump backup")
     last = json.loads((await run("log dump backup --json")).splitlines()[-1])
     assert last["outcome"]["result"] == '"ON"'
+
+
+class Stock(Machine, name="stock"):
+    items: dict[int, int] = {}
+
+    @command
+    def load(self, keys: list[int]) -> None:
+        for key in keys:
+            self.items[key] = key
+
+
+@pytest.mark.real_time
+async def test_history_formats_a_command_once_for_all_its_rows(run: Run, tmp_path: Path) -> None:
+    loads = [[1, 2, 3], [4, 5, 6]]
+    async with running(tmp_path / "node", Stock()) as group:
+        await group.execute_many([Stock.load(keys) for keys in loads])
+        await group.backup("backup")
+    with patch.object(state, "_format_cause", wraps=state._format_cause) as as_text:  # pyright: ignore[reportPrivateUsage]
+        text = await run("state history items --from backup")
+    assert (as_text.call_count, text.count("load("), text.count("+ items[")) == (2, 2, 6)
+    with patch.object(state, "_cause_fields", wraps=state._cause_fields) as as_json:  # pyright: ignore[reportPrivateUsage]
+        lines = (await run("state history items --from backup --json")).splitlines()
+    assert as_json.call_count == 2
+    shown = [(it["arguments"]["keys"], it["after"]) for it in map(json.loads, lines)]
+    assert shown == [(keys, key) for keys in loads for key in keys]
+
+
+@pytest.mark.real_time
+async def test_directory_is_read_as_a_restore_reads_it(run: Run, tmp_path: Path) -> None:
+    (directory := tmp_path / "backups").mkdir()
+    for line in ("show", "history items", "export out --format csv"):
+        assert f"backup as {directory.as_uri()}" in await run(f"state {line} --from backups", 1)
+    async with running(tmp_path / "node", Stock()) as group:
+        await group.execute(Stock.load([7]))
+        await group.backup("backups/one.backup")
+    assert await run("state show items --from backups") == "KEY  VALUE\n7    7\n"

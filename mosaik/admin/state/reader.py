@@ -8,6 +8,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final, cast
 
+from mosaik._system.fs import is_dir
+from mosaik.admin.backup_set import check_backups
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.admin.state.attributes import Attributes, unknown_attribute
@@ -33,7 +35,7 @@ class StateReader:
     The constructor verifies the whole backup. It blocks, and so do the methods.
 
     Args:
-        backup: The backup's file.
+        backup: The backup's file, or a directory with one ``*.backup`` file for each group.
         group: The group's id, or a prefix of it in hex. Needed only if the backup holds several groups.
         encryption_key: The key of an encrypted backup.
         progress: Called with the label of each phase, and its number of entries or None. It returns a
@@ -48,7 +50,8 @@ class StateReader:
         StorageUnavailable: The file cannot be read, or is no backup.
         StorageMismatch: The backup's key is missing, or this release does not read its format.
         CorruptEntry: The backup is corrupt or truncated.
-        ConfigError: ``group`` does not select exactly one group.
+        ConfigError: ``group`` does not select exactly one group, or a directory holds no backup, or two
+            of one group.
     """
 
     def __init__(
@@ -74,6 +77,8 @@ class StateReader:
             raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
         keys = (key,) if key else keys_in_use().keys
         with using_keys(keys), self._progress("checking the backup", None) as advance:
+            if is_dir(backup):
+                return check_backups([backup], advance)
             return check_backup(backup, advance)
 
     def state(self, at: int | datetime | str | None = None) -> State:
