@@ -63,8 +63,18 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         is_unknown = args and args[0] not in self._lazy and not args[0].startswith("-")
         if is_unknown and not ctx.resilient_parsing:
-            ctx.fail(f"unknown command {args[0]!r}; {did_you_mean(args[0], self._lazy)}")
+            ctx.fail(f"unknown command {args[0]!r}; {self._suggest(ctx, args[0])}")
         return super().resolve_command(ctx, args)
+
+    def _suggest(self, ctx: click.Context, unknown: str) -> str:
+        """Suggest the subcommands that have this name, or else the most similar command."""
+        found = [
+            f"`{ctx.command_path} {name} {unknown}`"
+            for name in self._lazy
+            if isinstance(group := self.get_command(ctx, name), click.Group)
+            and unknown in group.list_commands(ctx)
+        ]
+        return f"did you mean {' or '.join(found)}?" if found else did_you_mean(unknown, self._lazy)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         commands = [

@@ -69,6 +69,14 @@ def test_misspelled_command_suggests_nearest(capsys: pytest.CaptureFixture[str])
     assert "did you mean node?" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(("name", "group"), [("restore", "log"), ("export", "state")])
+def test_subcommand_without_its_group_suggests_both(
+    name: str, group: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main([name, "x"]) == 2
+    assert f"did you mean `mosaik {group} {name}`?" in capsys.readouterr().err
+
+
 @needs_posix("file modes")
 def test_key_generate_writes_private_file_and_never_overwrites(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
