@@ -294,7 +294,10 @@ def _find(scheme: str) -> EntryPoint:
     MetadataPathFinder().invalidate_caches()
     remedy = f"a package adds one by an entry point in the group {ENTRY_POINTS!r}"
     if scheme in {"file", "s3"}:
-        remedy += "; if the URL names a backup, `mosaik log restore --dry-run` lists its groups"
+        remedy = (
+            "if the URL names a continuous backup, `mosaik log restore --dry-run` lists its groups, and "
+            "`mosaik state history --from` shows its changes"
+        )
     elif suggestion := nearest(scheme, known):
         remedy = f"did you mean {suggestion}?"
     raise StorageError(

@@ -16,6 +16,7 @@ from mosaik.admin.state.attributes import Attributes
 from mosaik.admin.state.changes import RowChange, apply_and_compare
 from mosaik.admin.state.replay import Replay, effects_of
 from mosaik.admin.verify import PrunedRange, dump_log
+from mosaik.cli.options import is_backup_file
 from mosaik.cli.output import format_error, print_warning
 from mosaik.errors import CodecError, ConfigError, CorruptEntry, MosaikError
 from mosaik.machines.machine.rows.store import Rows
@@ -24,7 +25,6 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.machine_spec import MachineSpec, machine_spec_of
 from mosaik.primitives.session_header import split_effects
 from mosaik.storage.backup.checked import LogReader, check_backup
-from mosaik.storage.backup.format import is_backup
 from mosaik.storage.framework.maintenance import inspect_log, list_groups
 from mosaik.storage.framework.verify import Finding
 from mosaik.storage.offline import open_offline
@@ -52,8 +52,8 @@ def open_logs(
     source: str, data_dir: Path | None, snapshots: str | None
 ) -> Generator[dict[bytes, Callable[[], DumpedLog]]]:
     """Open a backup file or a store, and yield a dict from each group id to a function that opens its log."""
-    if os.path.isfile(source) and is_backup(path := Path(source)):
-        yield {log.group: partial(_in_backup, log) for log in check_backup(path).readers}
+    if is_backup_file(source):
+        yield {log.group: partial(_in_backup, log) for log in check_backup(Path(source)).readers}
         return
     if _is_missing_file(source):
         raise ConfigError(f"{source} does not exist; name a backup file or the URL of a store")

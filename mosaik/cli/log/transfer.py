@@ -343,6 +343,13 @@ def restore(
         print_lines(_lines(result, original_peer, plan.points))
     if plan.new_clusters:
         print_warning(OTHER_HOSTS)
+    joining = (log for log in result.logs if log.identity.group not in plan.new_clusters)
+    if any(log.hard_state.cluster_id for log in joining):
+        print_warning(
+            "a replica that is restored without --new-cluster needs its running cluster, and has no "
+            "quorum without it. If that cluster is lost, restore with --new-cluster into an empty data "
+            "directory, on one host only"
+        )
 
 
 def _confirm_new_clusters(plan: RestorePlan) -> None:

@@ -180,6 +180,30 @@ def test_restore_warns_when_data_dir_has_no_key(tmp_path: Path, capsys: Capsys) 
     assert "has no node key" not in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("flags", [[], ["--new-cluster", "--yes"]])
+def test_restored_replica_is_said_to_need_its_cluster(
+    flags: list[str], tmp_path: Path, capsys: Capsys
+) -> None:
+    _, file = make_backup(tmp_path, capsys)
+    assert main(["log", "restore", str(file), "--data-dir", str(tmp_path / "new"), *flags]) == 0
+    err = capsys.readouterr().err
+    assert ("needs its running cluster" in err) == (not flags)
+    assert ("--new-cluster into an empty data directory" in err) == (not flags)
+
+
+@pytest.mark.parametrize("settings", ["", "[network]\ndata_dir = 'node'"])
+def test_backup_file_given_as_a_store_names_a_command_that_reads_it(
+    settings: str, tmp_path: Path, capsys: Capsys
+) -> None:
+    _, file = make_backup(tmp_path, capsys)
+    (config := tmp_path / "mosaik.toml").write_text(settings)
+    arguments = [str(file), "--config", str(config)]
+    for command in ("inspect", "verify"):
+        assert main(["log", command, *arguments]) == 1
+        assert "is a backup file, not a store; `mosaik log dump`" in capsys.readouterr().err
+    assert main(["log", "dump", *arguments, "--to", "1"]) == 0
+
+
 def test_interrupt_during_verification_leaves_log_quarantined(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
