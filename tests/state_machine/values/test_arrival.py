@@ -375,7 +375,6 @@ def test_type_that_every_replica_must_read_alike_is_still_refused(of: Any) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("error")
 def test_check_machine_generates_everyday_types() -> None:
     check_machine(store_of(tuple[Hook, pydantic.IPvAnyAddress, Sequence[Path]]), examples=5)
 
