@@ -48,7 +48,10 @@ class Authority:
             )
             .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
             .add_extension(
-                x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False
+                x509.SubjectAlternativeName(
+                    [x509.IPAddress(ip_address("127.0.0.1")), x509.DNSName("localhost")]
+                ),
+                False,
             )
             .sign(self._key, hashes.SHA256())
         )

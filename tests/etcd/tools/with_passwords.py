@@ -50,7 +50,8 @@ except PermissionDenied:
 NODE_ETCD3 = """
 const [address, authority, password] = process.argv.slice(1);
 const client = new (require("etcd3").Etcd3)({
-  hosts: `https://${address}`,
+  // grpc-js sends the host as the name of the TLS server, and Node.js refuses an IP address there.
+  hosts: `https://${address.replace("127.0.0.1", "localhost")}`,
   credentials: { rootCertificate: require("fs").readFileSync(authority) },
   auth: { username: "app", password },
 });
