@@ -48,14 +48,24 @@ def test_readme_program_runs_on_the_lowest_declared_versions(tmp_path: Path) -> 
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")
     run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path)
     (wheel,) = tmp_path.glob("mosaik_raft*.whl")
-    run(*PIP, "--python", python, "install", "--no-compile", wheel, *lowest_versions())
+    run(
+        *PIP,
+        "--python",
+        python,
+        "install",
+        "--no-compile",
+        "--only-binary=:all:",
+        wheel,
+        *lowest_versions(),
+    )
 
-    blocks = python_blocks(README)
-    assert '"sqlite"' in blocks[0]
+    program = python_blocks(README)[0]
+    assert program.count(".join()") == 1
     for backend in ("sqlite", "lmdb", "rocksdb"):
         directory = tmp_path / backend
         directory.mkdir()
-        (directory / "tally.py").write_text(blocks[0].replace('"sqlite"', f'"{backend}"'))
+        selected = program.replace(".join()", f'.with_log_storage("{backend}").join()')
+        (directory / "tally.py").write_text(selected)
         assert "counted to 1" in run(python, "tally.py", cwd=directory)
         assert "counted to 2" in run(python, "tally.py", cwd=directory)
     assert "postgresql" in run(python, "-m", "mosaik", "storage", "list", cwd=tmp_path)
