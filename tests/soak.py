@@ -266,7 +266,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     ),
     "keys": SoakPart("a million idempotency keys through faults", 1, _campaign("keys")),
     "together": SoakPart(
-        "ten minutes of the six parts above, corrections and floods, on the same processes",
+        "ten minutes of the six parts above, corrections, floods and long queries, together",
         1,
         _campaign("all", "--minutes=10"),
     ),

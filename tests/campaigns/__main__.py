@@ -1,7 +1,7 @@
 """Run workloads on three processes under faults, and print their counters as JSON.
 
 A workload's options follow its name, as in `backups:kills=4,outage=10`. `all` stands for keys, tasks,
-backups, leases, witnesses, mixed-code, corrections and floods, in sizes that fit together.
+backups, leases, witnesses, mixed-code, corrections, floods and long-queries, in sizes that fit together.
 backups needs rclone.
 """
 
@@ -25,6 +25,7 @@ from tests.campaigns.workloads.floods import Floods
 from tests.campaigns.workloads.keys.workload import Keys
 from tests.campaigns.workloads.kills import Kills
 from tests.campaigns.workloads.leases.workload import Leases
+from tests.campaigns.workloads.long_queries import LongQueries
 from tests.campaigns.workloads.mixed_code.workload import MixedCode
 from tests.campaigns.workloads.restarts.workload import Restarts
 from tests.campaigns.workloads.tasks.workload import Tasks
@@ -32,12 +33,12 @@ from tests.campaigns.workloads.witnesses.workload import Witnesses
 from tests.storage.backends.sql.servers import KINDS, start_private_server
 
 _CLASSES: Final[list[type[Workload]]] = [
-    *(Keys, Tasks, Backups, Leases, Witnesses, MixedCode, Floods),
+    *(Keys, Tasks, Backups, Leases, Witnesses, MixedCode, Floods, LongQueries),
     *(Kills, Restarts, Endurance, ClientCounter, ClientHistory, Fencing, Watchers, Corrections),
 ]
 _WORKLOADS: Final = {each.name: each for each in _CLASSES}
 _ALL: Final = (
-    "mixed-code tasks leases witnesses corrections floods "
+    "mixed-code tasks leases witnesses corrections floods long-queries "
     "keys:keys=2000 backups:kills=2,points=5,outage=20"
 )
 
