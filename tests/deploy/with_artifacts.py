@@ -62,7 +62,11 @@ def test_readme_programs_run_without_a_warning_in_a_clean_installation(
 
     run(*install, f"mosaik-raft[{extra}] @ {url}", cwd=tmp_path)
     (tmp_path / "test_count.py").write_text(crash_test)
-    report = run(python, "-m", "pytest", "-q", "test_count.py", cwd=tmp_path)
-    assert re.match(r"1 passed in ", report.splitlines()[-1]), report
+    (setting,) = re.findall(r"pytest's configuration has `(.+?)`", README.read_text())
+    (tmp_path / "pyproject.toml").write_text(f"[tool.pytest.ini_options]\n{setting}\n")
+    pytest_run = [python, "-m", "pytest", "-q", "test_count.py"]
+    done = subprocess.run(pytest_run, cwd=tmp_path, env=_ENVIRON, capture_output=True, text=True)
+    assert re.match(r"1 passed in ", done.stdout.splitlines()[-1]), done.stdout
+    assert done.stderr == ""  # A plugin's warning at the start is not in pytest's summary.
     print(run(command, "storage", "list", cwd=tmp_path))
     shutil.rmtree(tmp_path / "venv")
