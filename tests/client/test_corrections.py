@@ -10,7 +10,8 @@ from mosaik import Machine, command, query
 from mosaik.client.corrections import RowEdit
 from mosaik.errors import GroupTerminated, OutcomeUnknown, Rejected
 from mosaik.replica.requests.owner import Requests
-from mosaik.services.server import handlers
+from mosaik.services.operations import rows
+from mosaik.services.server import handlers, operator_service
 from tests.support.fakes import KEY
 from tests.support.members import Member, Members
 
@@ -109,5 +110,57 @@ async def test_correction_whose_leader_is_closed_before_the_commit_learns_its_ou
     async with leader.operator() as operator:
         preview = await operator.preview_correction(EDITS, reason="why")
         monkeypatch.setattr(Requests, "execute_in_session", execute_and_end)
+        assert await operator.apply_correction(preview)
+    assert await second.group.query(Prices.get()) == 2
+
+
+@pytest.mark.parametrize("moment", ["before it begins", "before it catches up", "before it reads"])
+async def test_preview_goes_to_another_member_if_its_own_is_closed(members, monkeypatch, moment):
+    leader, *_ = await form(members)
+    module, name = (operator_service, "perform") if "begins" in moment else (rows, "catch_up")
+    original = getattr(module, name)
+
+    async def close_at_the_moment(*arguments):
+        monkeypatch.setattr(module, name, original)
+        if moment == "before it reads":
+            await original(*arguments)
+            return await leader.group.close()
+        await leader.group.close()
+        return await original(*arguments)
+
+    monkeypatch.setattr(module, name, close_at_the_moment)
+    async with leader.operator(bootstrap=[each.addresses[0] for each in members]) as operator:
+        preview = await operator.preview_correction(EDITS, reason="why")
+    assert getattr(module, name) is original
+    assert [(each.before, each.after) for each in preview.changes] == [(1, 2)]
+
+
+async def test_change_whose_member_is_closed_meanwhile_has_an_unknown_outcome(members, monkeypatch):
+    leader, *_ = await form(members)
+
+    async def close_after(running):
+        await upgrade(running)
+        await leader.group.close()
+        raise running.terminated()
+
+    upgrade = handlers.upgrade
+    monkeypatch.setattr(handlers, "upgrade", close_after)
+    async with leader.operator() as operator:
+        with pytest.raises(OutcomeUnknown, match="has ended on this node"):
+            await operator.upgrade()
+
+
+async def test_correction_that_reaches_a_closed_group_goes_to_another_member(members, monkeypatch):
+    leader, second, _ = await form(members)
+    correct_rows = handlers.correct_rows
+
+    async def close_first(*arguments):
+        monkeypatch.setattr(handlers, "correct_rows", correct_rows)
+        await leader.group.close()
+        return await correct_rows(*arguments)
+
+    async with leader.operator(bootstrap=[each.addresses[0] for each in members]) as operator:
+        preview = await operator.preview_correction(EDITS, reason="why")
+        monkeypatch.setattr(handlers, "correct_rows", close_first)
         assert await operator.apply_correction(preview)
     assert await second.group.query(Prices.get()) == 2
