@@ -32,6 +32,8 @@ CONFIGURATION: Final = "/etc/mosaik/mosaik.toml"
 KEY: Final = "/etc/mosaik/group.key"
 #: The journal's priorities.
 ERROR, WARNING, INFO = 3, 4, 6
+#: systemd logs this for any unit if the host has bound that controller to control groups of version 1.
+NO_PIDS_CONTROLLER: Final = "mosaik.service: Failed to read pids.max for control group"
 #: In seconds. It only ends a test that hangs.
 TIMEOUT: Final = 180
 
@@ -202,7 +204,8 @@ class Service:
         return [
             line
             for line in self.journal()
-            if line.priority <= WARNING or re.search("WARNING|ERROR|Traceback", line.text)
+            if (line.priority <= WARNING or re.search("WARNING|ERROR|Traceback", line.text))
+            and not line.text.startswith(NO_PIDS_CONTROLLER)
         ]
 
     def call(self, arguments: str) -> str:
