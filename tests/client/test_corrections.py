@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import Machine, command, query
 from mosaik.client.corrections import RowEdit
-from mosaik.errors import GroupTerminated, OutcomeUnknown, Rejected
+from mosaik.errors import GroupTerminated, OutcomeUnknown, QueryOffline, Rejected
 from mosaik.replica.requests.owner import Requests
 from mosaik.services.operations import rows
 from mosaik.services.server import handlers, operator_service
@@ -164,3 +164,18 @@ async def test_correction_that_reaches_a_closed_group_goes_to_another_member(mem
         monkeypatch.setattr(handlers, "correct_rows", close_first)
         assert await operator.apply_correction(preview)
     assert await second.group.query(Prices.get()) == 2
+
+
+async def test_preview_outlasts_the_query_timeout_of_its_member(members, monkeypatch):
+    leader, *_ = await form(members)
+    catch_up = rows.catch_up
+
+    async def time_out(_):
+        monkeypatch.setattr(rows, "catch_up", catch_up)
+        raise QueryOffline("query not served: timed out", None)
+
+    monkeypatch.setattr(rows, "catch_up", time_out)
+    async with leader.operator() as operator:
+        preview = await operator.preview_correction(EDITS, reason="why")
+    assert rows.catch_up is catch_up
+    assert [(each.before, each.after) for each in preview.changes] == [(1, 2)]
