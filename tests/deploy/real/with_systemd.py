@@ -32,7 +32,7 @@ CONFIGURATION: Final = "/etc/mosaik/mosaik.toml"
 KEY: Final = "/etc/mosaik/group.key"
 #: The journal's priorities.
 ERROR, WARNING, INFO = 3, 4, 6
-#: systemd logs this for any unit if the host has bound that controller to control groups of version 1.
+#: systemd itself logs this on a host that has bound that controller to control groups of version 1.
 NO_PIDS_CONTROLLER: Final = "mosaik.service: Failed to read pids.max for control group"
 #: In seconds. It only ends a test that hangs.
 TIMEOUT: Final = 180
