@@ -17,16 +17,17 @@ from bench.commits import install
 from bench.report import ROOT
 from mosaik.protocol.versions import SUPPORTED, VersionRange
 
-#: The commit of the previous release, 0.16.0, which the clone must have.
-PREVIOUS: Final = "d97b9514d223aae97d0c677649beaea8c5234595"
+#: The commit of the previous release, 0.17.0, which the clone must have.
+PREVIOUS: Final = "0016320882400bc56126a1a7898257fcb3c4029f"
 #: The versions of the bond protocol that it speaks.
-_PREVIOUS_PROTOCOLS: Final = VersionRange(lowest=8, highest=8)
+_PREVIOUS_PROTOCOLS: Final = VersionRange(lowest=8, highest=9)
 #: The commit of each release, for the tests of what it has stored.
 COMMITS: Final = {
     "0.13": "3ef6f40c1fe322a28f8fe121a067c33bf17eead6",
     "0.14": "6832ee29719c75ecb234cd7775e1b04dc7742a85",
     "0.15": "7215efddea3195e8f48ecd0b97e3284ff61a87e9",
     "0.16": "d97b9514d223aae97d0c677649beaea8c5234595",
+    "0.17": "0016320882400bc56126a1a7898257fcb3c4029f",
 }
 
 
