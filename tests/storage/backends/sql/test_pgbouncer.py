@@ -26,7 +26,7 @@ pytest.importorskip("psycopg")
 
 import psycopg
 
-from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
+from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, as_engine_store, find_or_skip
 
 PGBOUNCER = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
 pytestmark = pytest.mark.skipif(PGBOUNCER is None, reason="pgbouncer is not installed")
@@ -132,18 +132,37 @@ def test_shared_sessions_are_refused_before_anything_is_changed(
             assert server.space not in str(next_client.execute("SHOW search_path").fetchall())
 
 
-def test_write_in_another_session_fails_if_the_probe_was_inconclusive(
-    server: ServerUnderTest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def inconclusive(driver: psycopg.Connection[Any], *_: object) -> int:
+@pytest.fixture
+def inconclusive_probe(monkeypatch):
+    def own_backend(driver, *_):
         return int(driver.execute("SELECT pg_backend_pid()").fetchall()[0][0])
 
-    monkeypatch.setattr("mosaik.storage.backends.sql.postgres._pooled_backend", inconclusive)
+    monkeypatch.setattr("mosaik.storage.backends.sql.postgres._pooled_backend", own_backend)
+
+
+@pytest.mark.usefixtures("inconclusive_probe")
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_write_in_another_session_fails_if_the_probe_was_inconclusive(
+    server, tmp_path, is_prepared
+):
     with (
         pooled(server.url(tmp_path), "pool_mode = transaction") as url,
         closing(open_storage(url, peer=PEER)) as store,
     ):
         log = store.log(identity())
+        if not is_prepared:
+            as_engine_store(store)._driver.prepare_threshold = None
         with client(url), pytest.raises(StorageError):
             log.append(entries(1))
         assert "transaction pooling" in str(store.poisoned)
+
+
+@pytest.mark.usefixtures("inconclusive_probe")
+def test_read_in_another_session_fails_if_the_probe_was_inconclusive(server, tmp_path):
+    with (
+        pooled(server.url(tmp_path), "pool_mode = transaction") as url,
+        closing(open_storage(url, peer=PEER)) as store,
+        client(url),
+        pytest.raises(StorageUnavailable, match="transaction pooling"),
+    ):
+        as_engine_store(store).logs()
