@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count, repeat
-from typing import Annotated, Any, Final, Generic, NamedTuple, Self, TypeVar
+from typing import Annotated, Any, Final, Generic, NamedTuple, NoReturn, Self, TypeVar
 
 import msgspec
 
@@ -31,6 +31,8 @@ class Term(int):
 class Applied(Index, Generic[R]):
     """The log index at which a command was applied, with the state machine's result.
 
+    It has no truth value, because ``if await group.execute(...)`` would hold for a result of False too.
+
     Attributes:
         result: The value that `StateMachine.apply` returned.
     """
@@ -45,6 +47,12 @@ class Applied(Index, Generic[R]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (int(self), self.result)
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError(
+            f"the command was applied at index {int(self)}; do not repeat it. But execute() returns "
+            "that index, which is neither true nor false. Test its .result"
+        )
 
     def __str__(self) -> str:
         return str(int(self))

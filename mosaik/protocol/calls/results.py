@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
 from mosaik.errors import (
     ERROR_RESULTS,
@@ -74,6 +74,12 @@ class AppliedRange(IndexRange, Generic[R]):
         self.results = results
         return self
 
+    def __bool__(self) -> NoReturn:
+        raise TypeError(
+            "the commands were applied; do not repeat them. But execute_many() returns their range of "
+            "indices, which is neither true nor false. Test its .results, as in all(applied.results)"
+        )
+
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.start, self.end, self.results)
 
@@ -89,6 +95,9 @@ class QueryResultAt(Generic[R]):
 
     result: R
     state_position: Index
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("what query_at() returns is neither true nor false. Test its .result")
 
 
 class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):

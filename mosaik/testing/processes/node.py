@@ -17,6 +17,7 @@ from mosaik.config import Config
 from mosaik.encoding.codec import to_json
 from mosaik.errors import ERROR_RESULTS, ConfigError
 from mosaik.primitives.ids import PeerId
+from mosaik.primitives.position import Applied
 from mosaik.testing.faults import (
     MAX_DELAY,
     DiskFaults,
@@ -54,6 +55,9 @@ class NodeResult(NamedTuple):
 
     def __int__(self) -> int:
         return self.index
+
+    def __bool__(self) -> bool:
+        return bool(Applied(self.index, self.result))  # It raises, as it does for a `Group`.
 
 
 class _NodeProcess(Process):
