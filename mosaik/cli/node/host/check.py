@@ -15,6 +15,7 @@ from mosaik.errors import ConfigError, GroupMismatch, MosaikError
 from mosaik.primitives.encryption import read_keys
 from mosaik.protocol.reports.group import GroupReport
 from mosaik.replica.apply.kind_choice import kind_of
+from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.schema_change import describe_refusals
 
 
@@ -36,6 +37,7 @@ async def check_successor(config: Config, *, may_lose_data: bool) -> None:
     for name in config.group_names:
         own = config.for_group(name)
         group, machine = load_group(own)
+        internals_of(machine).require_joinable()
         kind = kind_of(machine)
         try:
             async with Operator(**read_settings(own)) as operator:

@@ -1,15 +1,12 @@
-"""Find out whether the calling thread is running a command, query or migration of any `Machine`.
-
-The answer comes from asking every instance, so that a query need not announce itself.
-"""
+"""Find out whether the calling thread is running a command, query or migration of any `Machine`."""
 
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
 _runners: Final = WeakValueDictionary[int, Any]()
-#: The `Runner` by `Transaction`, for the commands and migrations that are running on any thread. It serves
-#: code that cannot afford to ask every instance.
-open_commands: Final[dict[Any, Any]] = {}
+#: The `Runner` by `Transaction` or `PlainCall`, for the commands, queries and migrations that are running on
+#: any thread. It serves code that cannot afford to ask every instance.
+open_calls: Final[dict[Any, Any]] = {}
 
 
 def track(runner: object) -> None:

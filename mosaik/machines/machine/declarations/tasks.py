@@ -10,7 +10,8 @@ from __future__ import annotations
 import inspect
 import os
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial, update_wrapper
 from math import ceil, inf
 from typing import (
@@ -26,21 +27,19 @@ from typing import (
 )
 
 from mosaik._util.annotations import signature_of
-from mosaik._util.logging import get_logger
 from mosaik._util.validation import Seconds, check_key, seconds
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import scope_of_function
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.running import active_runner
 from mosaik.machines.machine.declarations.schedule import MAX_DELAY, retry_delay_ms
+from mosaik.machines.machine.declarations.unused_calls import dropped_results
 from mosaik.machines.machine.tasks.cron import Cron, check_cron
 from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, new_id
 from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.primitives.call_names import TASK_PREFIX
 from mosaik.primitives.entry import InternalCommand
 from mosaik.state_machine.protocol.calls import Command
-
-log = get_logger("mosaik.groups")
 
 P = ParamSpec("P")
 R = TypeVar("R", bound=Command[Any] | Awaitable[Command[Any] | None] | None)
@@ -273,19 +272,39 @@ def methods_of(tasks: Any, where: str) -> dict[str, TaskMethod]:
     return methods
 
 
-def warn_of_unlisted_tasks(machine: type) -> None:
-    """Warn of each periodic task in a machine's module that no machine lists, and that would never run."""
-    for each in [*getattr(sys.modules.get(machine.__module__), "__dict__", {}).values()]:
-        # `isinstance` would evaluate a lazy proxy, such as Django's settings.
-        if (
-            Task in type(each).__mro__
-            and each._method.options.period
-            and not each._method.is_listed
-        ):
-            log.warning(
-                "the periodic task %s never runs; add it to tasks=[...] in the class statement of %s",
-                each._method.task_name,
-                machine.__name__,
+def require_listed_tasks(machine: type, listed: Iterable[TaskMethod]) -> None:
+    """Raise `ConfigError` for a periodic task that no machine lists, and that would never run.
+
+    The search covers the machine's module. In the modules of its `listed` tasks, which other machines may
+    share, it covers the tasks that name this machine.
+    """
+    for module in {machine.__module__, *(each.function.__module__ for each in listed)}:
+        for each in [*getattr(sys.modules.get(module), "__dict__", {}).values()]:
+            # `isinstance` would evaluate a lazy proxy, such as Django's settings.
+            if Task not in type(each).__mro__ or each._method.is_listed:
+                continue
+            function = inspect.unwrap(each._method.function)
+            is_own = module == machine.__module__ or machine.__name__ in function.__code__.co_names
+            if each._method.options.period and is_own:
+                raise ConfigError(
+                    f"the periodic task {function.__name__} would never run, because no machine lists "
+                    f"it. Add it to tasks=[...] in the class statement of {machine.__name__}, or delete it"
+                )
+
+
+def require_no_dropped_call(task: TaskMethod) -> None:
+    """Raise `ConfigError` if a statement of a task's function only builds a command or query."""
+    function = inspect.unwrap(task.function)
+    code, names = function.__code__, dict(function.__globals__)
+    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # The variable has no value yet.
+            names[name] = cell.cell_contents
+    for name, attribute, line in dropped_results(code):
+        is_class = issubclass(type(cls := names.get(name)), type)
+        if is_class and Method in type(inspect.getattr_static(cls, attribute, None)).__mro__:
+            raise ConfigError(
+                f"{code.co_filename}:{line}: the task {function.__name__} builds {name}.{attribute}(...), "
+                "but never runs it. Return the command, or pass the call to run.group.execute() or query()"
             )
 
 

@@ -24,6 +24,7 @@ class InnerCall:
         self._enclosing: Final = transaction.access.savepoint
         self._event_count: Final = len(transaction.events)
         self._task_count: Final = len(transaction.tasks)
+        self._unused_calls: Final = {*transaction.unused_calls}
         self._savepoint: Final = Savepoint(transaction.access.check, ContainerView)
         for each in arguments:
             self._savepoint.watch(each)
@@ -60,6 +61,8 @@ class InnerCall:
         keep_values(error)
         del self._transaction.events[self._event_count :]
         del self._transaction.tasks[self._task_count :]
+        for each in self._transaction.unused_calls.keys() - self._unused_calls:
+            del self._transaction.unused_calls[each]  # The error may have come before its use.
         self._savepoint.undo()
 
 
