@@ -175,6 +175,11 @@ class LoopThread:
             reason = _ENDED if self._ended.is_set else _BLOCKED
             raise TimeoutError(f"the handle is still open: {reason}") from self._crash
 
+    def schedule(self, callback: Callable[[], object]) -> None:
+        """Start the loop if necessary, and let it call a function before the work of any later `run`."""
+        self._start()
+        self.call_soon(callback)
+
     def call_soon(self, callback: Callable[[], object]) -> bool:
         """Schedule a callback from any thread. Return False if there is no loop, or it is closed."""
         try:

@@ -60,7 +60,7 @@ class Election:
         return (await self._lock.state()).holder
 
     async def observe(self, *, timeout: float = DEFAULT_TIMEOUT) -> AsyncGenerator[Holder | None]:
-        """Yield the current leader, and then each change. None means that there is no leader.
+        """Yield the leader as of the first step, and then each change. None means that there is no leader.
 
         The iterator skips to the current leader if it falls so far behind that the group no longer keeps the
         missed changes, or if the group starts again as a new cluster, as after a restore.

@@ -7,8 +7,9 @@ batch, and the page of events that ends the request, advance the watch's positio
 The next request continues from that position, on any member. A cancelled step leaves the request open too, or
 a reader with a short timeout would never move its position.
 
-At most one request is open, and only a reader that finds the buffer empty starts one. A request brings at
-most two pages, so that is all that a watch holds if it is not read.
+A watch without ``since`` asks for the current revision as soon as it is created; see `follow_events`. Any
+other request is made by a reader that finds the buffer empty. At most one is open, and it brings at most two
+pages, so that is all that a watch holds if it is not read.
 """
 
 import asyncio
@@ -40,7 +41,7 @@ class EventBuffer:
 
     ``since`` is the revision up to which all events have been received. Revisions are only meaningful within
     one cluster, and a restore starts a new one. So ``cluster`` is the id of the cluster that sent the events.
-    If it is empty, the first reply sets it.
+    If it is empty, the first reply sets it. ``request`` is the watch as its creator has described it.
     """
 
     def __init__(
@@ -50,13 +51,21 @@ class EventBuffer:
         self.since = request.since
         self._skip = 0
         self._target: Final = target
-        self._request: Final = request
+        self.request: Final = request
         self._timeout: Final = timeout
         self.cluster = cluster
         self._open: asyncio.Future[EventPage] | None = None
         #: What the reader waits for, and the loop time at which it gives up.
         self._arrival: asyncio.Future[None] | None = None
         self._deadline = 0.0
+        self._may_start = request.since is None
+        #: Why the start has failed, until a reader is told. A later start would hide a gap.
+        self._start_error: BaseException | None = None
+
+    def start(self) -> None:
+        """Ask for the revision at which a watch without ``since`` starts, unless that has been done."""
+        if self._may_start:
+            self._ask(0.0, self._timeout)
 
     def signing_key(self) -> bytes:
         """Return the secret that signs a position of this watch before the position is handed out.
@@ -65,7 +74,7 @@ class EventBuffer:
         for watches of these keys, and differs for other watches.
         """
         scope = msgspec.msgpack.encode(
-            (_SIGNING, key_to_bytes(self._request.key), self._request.prefix)
+            (_SIGNING, key_to_bytes(self.request.key), self.request.prefix)
         )
         return hmac.digest(shared_secret_of(self._target), scope, "sha256")
 
@@ -76,7 +85,7 @@ class EventBuffer:
         first, even if the group has been restored meanwhile.
         """
         self._cancel()
-        return EventBuffer(self._target, replace(self._request, since=since), self._timeout, b"")
+        return EventBuffer(self._target, replace(self.request, since=since), self._timeout, b"")
 
     def receive(self) -> asyncio.Future[None]:
         """Return a future that completes when the member next sends a batch of events, which may be empty.
@@ -86,13 +95,20 @@ class EventBuffer:
         loop = asyncio.get_running_loop() if self._open is None else self._open.get_loop()
         arrival = self._arrival = loop.create_future()
         self._deadline = loop.time() + self._timeout
-        if self._open is None:
+        if self.since is None:  # That request has no timeout of its own.
+            timer = loop.call_at(self._deadline, self._give_up, arrival, None)
+            arrival.add_done_callback(lambda _: timer.cancel())
+        if (error := self._start_error) is not None:
+            self._start_error = None
+            self._on_error(error)
+        elif self._open is None:
             # The first request does not wait, or it could move to another cluster unnoticed.
-            self._ask(self._request.wait if self.cluster else 0.0, self._timeout)
+            self._ask(self.request.wait if self.cluster else 0.0, self._timeout)
         return arrival
 
     def _ask(self, wait: float, timeout: float) -> None:
-        request = replace(self._request, since=self.since, skip=self._skip, wait=wait)
+        self._may_start = False
+        request = replace(self.request, since=self.since, skip=self._skip, wait=wait)
         try:
             require_cluster(self._target, self.cluster)
             self._open = follow_events(self._target, request, min(timeout, 2 * MAX_WAIT), self)
@@ -129,6 +145,8 @@ class EventBuffer:
     def _on_error(self, error: BaseException) -> None:
         arrival = self._arrival
         if arrival is None or arrival.done():
+            if self.since is None:
+                self._start_error = error
             return  # If the error persists, the reader's next request gets it too.
         if isinstance(error, QueryOffline | TimeoutError):
             arrival.get_loop().call_later(RETRY_DELAY, self._retry, arrival, error)
@@ -140,21 +158,28 @@ class EventBuffer:
             return
         if (left := self._deadline - arrival.get_loop().time()) > 0:
             self._ask(0.0, left)
+        else:
+            self._give_up(arrival, cause)
+
+    def _give_up(self, arrival: asyncio.Future[None], cause: BaseException | None) -> None:
+        if arrival.done():
             return
         error = QueryOffline(
-            f"the watch of {self._request.key!r} reached no quorum for {self._timeout:g} s, so its "
+            f"the watch of {self.request.key!r} reached no quorum for {self._timeout:g} s, so its "
             "events may be delayed. Iterate again to continue",
-            replace(self._request, since=self.since, skip=self._skip),
+            replace(self.request, since=self.since, skip=self._skip),
         )
         error.__cause__ = cause
         arrival.set_exception(error)
 
     def _cancel(self) -> None:
+        self._may_start = False
         if self._open is not None:
             self._open.cancel()
 
     def abandon(self) -> None:
         """End the open request, from any thread."""
+        self._may_start = False
         if (request := self._open) is not None:
             with suppress(RuntimeError):  # The event loop is closed.
                 request.get_loop().call_soon_threadsafe(request.cancel)

@@ -57,6 +57,8 @@ class Target(Protocol):
         self, request: EventRequest, timeout: float, follower: Follower, /
     ) -> asyncio.Future[EventPage]: ...
 
+    def _call_on_loop(self, callback: Callable[[], None], /) -> None: ...
+
     def execute(self, command: Any, /) -> Awaitable[Applied[Any]]:
         """Replicate a command exactly once."""
         ...
@@ -199,8 +201,20 @@ def follow_events(
     The returned future gives the page of events that follows the pushed ones. It fails with `QueryOffline` or
     `TimeoutError` if no quorum answers in time, or if the member is lost after it has pushed some events.
     Nothing is pushed once the future is done.
+
+    A request without ``since`` starts a watch, and its page only has the current revision. The target sends
+    none of its later commands until the future is done, so their events follow that revision. Such a request
+    has no timeout, because a second one would come after those commands.
     """
     return target._follow_events(request, timeout, follower)  # pyright: ignore[reportPrivateUsage]
+
+
+def call_ahead(target: Target, callback: Callable[[], None]) -> None:
+    """Call a function on the target's event loop, before the target takes the caller's next command.
+
+    Any thread may call this, and it does not wait.
+    """
+    target._call_on_loop(callback)  # pyright: ignore[reportPrivateUsage]
 
 
 def _explain(error: CodecError) -> None:

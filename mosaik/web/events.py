@@ -88,7 +88,7 @@ class _Ids:
 
     def __init__(self, watch: Watch[Any]) -> None:
         self._watch: Final = watch
-        self._since: Final = watch.revision
+        self._since: Final = buffer_of(watch).request.since
         self._key: Final = buffer_of(watch).signing_key() if self._since is None else b""
 
     def message(self, fields: bytes) -> bytes:
@@ -124,7 +124,8 @@ async def _resume(watch: Watch[Any], ids: _Ids, last_event_id: str | None) -> by
     position = ids.parse(last_event_id or "")
     if position is None:
         fields = _RETRY + _RESET if last_event_id else _RETRY
-        return fields if await _receive(watch) else await _reset(watch)
+        has_started = bool(buffer_of(watch).cluster)  # Another request would wait for an event.
+        return fields if has_started or await _receive(watch) else await _reset(watch)
     cluster, revision = position
     restart_watch(watch, since=revision)
     is_complete = await _receive(watch) and buffer_of(watch).cluster.hex() == cluster

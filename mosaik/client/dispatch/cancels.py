@@ -28,6 +28,9 @@ class Cancels:
     def cancel_poll(self, batch: CallBatch, _: object) -> None:
         """Finish a request for events whose future is done."""
         self._table.finish(batch)
+        if batch.id in self._table.watch_starts:
+            del self._table.watch_starts[batch.id]
+            self._queues.flush_soon()
         if batch.id in self._sent.batches:
             self.unsent.append(Request(batch.id, Kind.CANCEL, [b""]))
             self._queues.flush_soon()

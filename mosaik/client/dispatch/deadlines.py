@@ -60,7 +60,7 @@ class Deadlines:
         while heap and (heap[0][0] <= now or heap[0][1] not in batches):
             if (batch := batches.get(heappop(heap)[1])) is not None:
                 expired.append(batch)
-        if heap:
+        if heap and heap[0][0] < inf:
             self._wake_at(heap[0][0])
         if expired:
             self._expire(expired)

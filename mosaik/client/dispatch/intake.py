@@ -115,6 +115,9 @@ class Intake:
         if kind is EVENTS:
             batch.follower = follower
             pending.add_done_callback(partial(self._cancels.cancel_poll, batch))
+            if follower is not None and batch.values[0].since is None:
+                table.watch_starts[id_] = None
+                table.open.clear()  # A later command must not join an earlier batch.
         elif kind is not URGENT:  # The member answers those one by one.
             table.open[kind] = batch
         was_lone, self._was_lone = (

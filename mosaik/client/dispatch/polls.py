@@ -16,6 +16,15 @@ from mosaik.protocol.clients.wire import (
 from mosaik.state_machine.protocol.events import INTERNAL
 
 
+def must_wait_for_room(table: CallTable, max_requests: int) -> bool:
+    """Return True if the limit of watches is reached, but one of them only reads its first revision.
+
+    That request ends at once. So a program may create more watches than it may await at the same time.
+    """
+    polls = table.sent.polls
+    return len(polls) >= max_watches(max_requests) and not polls.isdisjoint(table.watch_starts)
+
+
 def poll_request(
     table: CallTable, batch: CallBatch, max_requests: int, now: float
 ) -> Request | None:

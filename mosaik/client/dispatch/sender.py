@@ -17,7 +17,7 @@ from mosaik.client.dispatch.cancels import Cancels
 from mosaik.client.dispatch.member import CurrentMember
 from mosaik.client.dispatch.order import CommandOrder, needs_probe
 from mosaik.client.dispatch.other_code import OtherCode
-from mosaik.client.dispatch.polls import poll_request
+from mosaik.client.dispatch.polls import must_wait_for_room, poll_request
 from mosaik.client.dispatch.queues import Queues
 from mosaik.client.dispatch.table import CallTable
 from mosaik.client.dispatch.waiters import Waiters
@@ -122,6 +122,9 @@ class Sender:
         while queue and self._sent.calls < max_calls and self._sent.call_bytes < max_bytes:
             if (batch := self._table.unfinished.get(queue.popleft())) is None:
                 continue
+            if self._table.watch_starts and self._waits_for_watch(batch, connection):
+                queue.appendleft(batch.id)
+                break
             if may_drop and self._sent.commands.is_late(batch, now):
                 self._table.give_up(batch, self._describe_lateness(batch))
                 self._waiters.notify()
@@ -147,6 +150,12 @@ class Sender:
             elif session is not None and self._other_code.has_parked_command():
                 break
         return requests
+
+    def _waits_for_watch(self, batch: CallBatch, connection: Connection) -> bool:
+        """Return True if a batch must stay queued until a new watch has its first revision."""
+        if batch.kind is EVENTS:
+            return must_wait_for_room(self._table, connection.welcome.max_requests)
+        return batch.kind is COMMAND and batch.id > next(iter(self._table.watch_starts))
 
     def _may_drop_late(self, now: float) -> bool:
         """Return True if a command is in flight, or will be although the late ones fail."""

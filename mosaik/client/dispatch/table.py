@@ -35,6 +35,8 @@ class CallTable:
         call_bytes: The size of their payloads.
         open: The latest batch of each kind, while calls may join it.
         sent: The batches that the member has not answered.
+        watch_starts: The ids of the requests that read the first revision of a watch, in ascending order.
+            Later commands are not sent meanwhile, or the watch could start behind their events.
     """
 
     def __init__(self, expire: Callable[[list[CallBatch]], None]) -> None:
@@ -43,6 +45,7 @@ class CallTable:
         self.calls = self.call_bytes = 0
         self.open: Final[dict[CallKind, CallBatch]] = {}
         self.sent: Final = Unanswered()
+        self.watch_starts: Final[dict[int, None]] = {}
         self.deadlines: Final = Deadlines(self.unfinished, expire)
 
     def add(self, batch: CallBatch) -> None:

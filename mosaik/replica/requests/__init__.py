@@ -5,5 +5,5 @@
 A command is encoded (`command_codec`) and joins a `request`, if the `accounts` have memory for it. It
 waits in the `queue`, whose `lanes` take turns. `batching` decides when it is sent, and `outcomes` what became
 of it. On the leader, the commands of other members wait in `forwarding`.
-`reads` serves strong queries.
+`reads` serves strong queries. `watch_starts` keeps commands from overtaking the start of a watch.
 """
