@@ -11,6 +11,7 @@ from mosaik.collections.replica import queue
 from mosaik.collections.replica.elements import Elements, Keys, Priorities, TypeOf
 from mosaik.errors import ConfigError, InvalidRequest, OutOfRange
 from mosaik.network import Network
+from mosaik.state_machine.values.table import is_blank
 
 P = TypeVar("P")
 K = TypeVar("K")
@@ -234,17 +235,17 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
         ``high`` themselves belong to the range.
 
         Raises:
-            Rejected: A bound is passed, and every bound that is passed is None.
+            Rejected: A bound is passed, and each one that is passed is None or an empty ``low``.
         """
-        passed = [each for each in (low, high) if each is not _OMITTED]
-        if passed and all(each is None for each in passed):
+        is_passed = low is not _OMITTED or high is not _OMITTED
+        low, high = (None if each is _OMITTED else each for each in (low, high))
+        if is_passed and is_blank(low) and high is None:
             raise InvalidRequest(
-                f"remove_range() got only None as a bound, and would remove every entry of {self.name!r}. "
-                "Skip the call while the bound is None. To remove all entries, use clear()"
+                f"remove_range() has no bound, and would remove every entry of {self.name!r}. "
+                "Skip the call while the bound is None or empty. To remove all entries, use clear()"
             )
         encode = self._priorities.encode_optional
-        first, last = (encode(None if each is _OMITTED else each) for each in (low, high))
-        return await self._write(queue.RemoveRange(first, last, *inclusive))
+        return await self._write(queue.RemoveRange(encode(low), encode(high), *inclusive))
 
     async def clear(self) -> int:
         """Remove all entries, and return their number."""

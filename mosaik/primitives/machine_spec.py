@@ -26,6 +26,9 @@ _MAX_LISTED: Final = 5
 MachineVersion = Annotated[int, Meta(ge=1, le=MAX_MACHINE_VERSION)]
 #: The items of `Internals.schema`, sorted by path.
 Schema = tuple[tuple[str, str], ...]
+#: The last item of a `schema` that `guards_ranges`. Code of an earlier protocol version would skip a new
+#: field, and diverge. It takes this item for a changed command, so it stops, and its error quotes the item.
+_RANGE_GUARD: Final = ("(protocol 10)", "in use, so this node needs mosaik 0.18 or later")
 
 
 class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
@@ -39,7 +42,7 @@ class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
         signature: The value that identifies the state machine which wrote the spec. After `mosaik log rebind`
             has moved the log to another machine, `schema` no longer applies.
         schema: The description of the commands of that version, for a class that implements `StateMachine`
-            directly. It is empty for a `Machine`.
+            directly. It is empty for a `Machine`. It also holds the mark of `guards_ranges`.
         protocol: The version of the protocol between members that all of them speak, or 0 if none is
             recorded.
         contents: The JSON document that describes a `Machine`; see `mosaik.machines.schema.spec`. It is empty
@@ -59,6 +62,23 @@ class MachineSpec(msgspec.Struct, frozen=True, array_like=True):
         The state of a `Machine` is stored as rows.
         """
         return bool(self.contents)
+
+    @property
+    def guards_ranges(self) -> bool:
+        """True if a plain `StateMachine`'s `Table.delete_range` without a bound removes no row.
+
+        Under any other spec, that call removes all rows.
+        """
+        return self.schema[-1:] == (_RANGE_GUARD,)
+
+    @property
+    def commands(self) -> Schema:
+        """The items of `schema` that describe the commands."""
+        return self.schema[:-1] if self.guards_ranges else self.schema
+
+    def with_range_guard(self) -> MachineSpec:
+        """Return a copy that `guards_ranges`."""
+        return msgspec.structs.replace(self, schema=(*self.commands, _RANGE_GUARD))
 
 
 machine_spec_codec: Final[Codec[MachineSpec]] = PlainCodec(MachineSpec, limit=MAX_SPEC_BYTES)

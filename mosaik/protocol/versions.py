@@ -9,6 +9,8 @@ Versions
    `Problem.is_background`. Clients and operators state their version in `Hello`, and a member tells an
    operator its own in `Greeting`. A schema may have an index on a nested field or on the items of a list or
    set, which 8 cannot decode. The log and the snapshots have nothing else that 8 cannot read.
+10. The spec of a plain `StateMachine` may say that `Table.delete_range` without a bound removes no row; see
+    `MachineSpec.guards_ranges`. 9 would remove all rows, and stops at such a spec. No message has changed.
 
 Negotiation
 -----------
@@ -46,13 +48,15 @@ class VersionRange(NamedTuple):
 
 
 #: The range of this release.
-SUPPORTED: Final = VersionRange(8, 9)
+SUPPORTED: Final = VersionRange(8, 10)
 #: The version of a client, an operator or a greeting member that states none.
 UNSTATED: Final = 8
 #: The first version in which the sender of a problem states whether it means ill health.
 STATES_HEALTH: Final = 9
 #: The first version whose schemas can have an index on a nested field, or on the items of a list or set.
 INDEXES_PATHS: Final = 9
+#: The first version that can apply the entries after a spec that `guards_ranges`.
+GUARDS_RANGES: Final = 10
 
 #: The problems that version 8 does not take for ill health. Never add to them.
 BACKGROUND_IN_8: Final = frozenset(

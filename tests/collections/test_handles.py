@@ -389,3 +389,9 @@ async def test_missing_bound_does_not_empty_a_priority_queue() -> None:
                 await queue.remove_range(**bounds)
         assert await queue.remove_range(None, 1) == await queue.remove_range(3) == 1
         assert await queue.remove_range() == 2
+
+        texts = PriorityQueue.writer(network, "texts", str, str, int, **ALONE)
+        await texts.extend((at, at, 0) for at in "ab")
+        with pytest.raises(Rejected, match=r"use clear\(\)"):
+            await texts.remove_range("")
+        assert await texts.remove_range("", "b") == 1

@@ -11,10 +11,26 @@ from typing import Any
 import pytest
 
 from mosaik.coordination import KV, Delete, Item, Key, LeaseIsAlive, Put, Range
-from mosaik.errors import Offline, OutcomeUnknown, Rejected
+from mosaik.errors import ConfigError, Offline, OutcomeUnknown, Rejected
 from mosaik.machines.key_value import Transaction
 from mosaik.replica.sessions import session_table
 from tests.coordination.cluster import simulated
+
+
+def test_empty_prefix_is_refused_and_its_remedy_deletes_every_key() -> None:
+    async def scenario(kv: KV) -> None:
+        await kv.transaction(then=[Put("\0", b""), Put("a", b""), Put("é", b"")])
+        with pytest.raises(ConfigError, match=r'then=\[Delete\("\\0", "\\0"\)\]'):
+            await kv.delete_prefix("")
+        with pytest.raises(ConfigError, match="would delete every key"):
+            await kv.transaction(then=[Delete.prefix("")])
+        assert await kv.count() == 3
+        await kv.transaction(then=[Delete("\0", "\0")])
+        assert await kv.count() == 0
+
+    with simulated() as cluster:
+        node = cluster.followers[0]
+        cluster.run(node, scenario(KV(cluster.group(node))))
 
 
 def test_kv_reads_what_it_wrote() -> None:

@@ -19,6 +19,7 @@ from typing import Any
 
 from mosaik.errors import ApplyError, CodecError, VersionNotInForce
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import (
     KEYED_PREFIX,
@@ -169,6 +170,9 @@ class ReplicaExecutor(Executor):
     @abstractmethod
     def apply_other(self, entry: Entry[Any], old_version: int, new_version: int) -> None:
         """Apply an entry that is not a command, given the machine versions in force before and after it."""
+
+    def enforce(self, spec: MachineSpec) -> None:
+        """Apply all later entries under ``spec``."""
 
     def is_prepared(self, version: int) -> bool:
         """Return True if the state can serve calls of this machine version without a further migration."""

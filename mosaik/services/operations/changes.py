@@ -131,7 +131,7 @@ async def _record_upgrade(running: RunningGroup) -> int:
             while (view := running.view) is None:
                 await running.caught_up()
             target = activation.target(view)
-            while not activation.has_reached(target):
+            while not activation.is_upgraded(target):
                 if (reply := activation.replies.get(call)) is None:
                     pass
                 elif reply.in_force >= target > in_force.value:
@@ -150,7 +150,7 @@ async def _record_upgrade(running: RunningGroup) -> int:
                 interval = min(running.settings.heartbeat_interval, _UPGRADE_INTERVAL)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(interval):
-                        await running.state.applied.until(lambda _: activation.has_reached(target))
+                        await running.state.applied.until(lambda _: activation.is_upgraded(target))
             return in_force.value
     except TimeoutError:
         raise OutcomeUnknown(

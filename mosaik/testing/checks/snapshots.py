@@ -18,6 +18,7 @@ from mosaik.state_machine.protocol.concurrent_snapshots import is_concurrent
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.isolation import Isolation
 from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine
+from mosaik.state_machine.values.table import unbounded_range
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
 _Machine: TypeAlias = StateMachine[Any, Any, Any]
@@ -130,7 +131,7 @@ class Script:
         if (runner := runner_of(machine)) is not None:
             runner.join(lambda: end, Budget)
         for version in range(2, self._version + 1):
-            machine.migrate(version)
+            isolation_for(machine).run(machine.migrate, version)
         for index in range(1, count + 1):
             self._apply(machine, index)
         return machine
@@ -159,7 +160,7 @@ class Script:
     def _apply(self, machine: _Machine, index: int) -> Any:
         command = self._codec.decode(self._commands[index - 1])
         context = self._context(index, self._times_ms[index - 1])
-        return Isolation().run(_result_of, machine, command, context)
+        return isolation_for(machine).run(_result_of, machine, command, context)
 
     def _context(self, index: int, time_ms: int) -> ApplyContext:
         return ApplyContext(Cursor(1, index), time_ms, bytes(32), version=self._version)
@@ -169,6 +170,14 @@ class Script:
         for query in self._queries:
             values[f"the result of {query!r}{when}"] = Isolation().run(_answer_of, machine, query)
         return {name: _describe(name, value) for name, value in values.items()}
+
+
+def isolation_for(machine: _Machine) -> Isolation:
+    """Return the context in which a new group would run the machine's code."""
+    isolation = Isolation()
+    if runner_of(machine) is None:
+        isolation.set(unbounded_range, "removes nothing")
+    return isolation
 
 
 def _result_of(machine: _Machine, command: Any, context: ApplyContext) -> Any:

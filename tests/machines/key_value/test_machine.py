@@ -246,7 +246,7 @@ def test_default_history_follows_the_state_and_is_restored_as_it_is() -> None:
         for number in range(20):
             apply(machine, Put(chr(65 + number % keys), value))
         assert kept(machine) == events
-    apply(machine, Delete.prefix(""))
+    apply(machine, Delete("\0", "\0"))
     apply(machine, Put("H", value[:500_000]))
     for key in "ABCDEFGB":
         apply(machine, Put(key, value))

@@ -268,7 +268,7 @@ def test_full_store_refuses_to_grow_and_accepts_the_rest() -> None:
     assert not apply(replica, Transaction((Key("b").exists,), (Put("b", b"1"),)))
     for command in (Put("a", b"2"), Renew(lease), Delete("large"), Put("b", b""), Revoke(lease)):
         assert apply(replica, command)
-    apply(replica, Delete.prefix(""))
+    apply(replica, Delete("\0", "\0"))
     assert replica.usage.size == 0
 
 

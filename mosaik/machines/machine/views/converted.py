@@ -9,7 +9,7 @@ from mosaik.machines.machine.views.access import UNSAVED
 from mosaik.machines.machine.views.checked import CheckedElements
 from mosaik.machines.machine.views.elements import ITEMS, KEYS, Elements
 from mosaik.machines.machine.views.mappings import DictView
-from mosaik.state_machine.values.table import Table, require_bound, set_key_type
+from mosaik.state_machine.values.table import Table, may_delete, set_key_type
 
 
 class ConvertedElements(CheckedElements):
@@ -84,7 +84,8 @@ class UnsortedTableView(DictView):
     def delete_range(self, **conditions: Any) -> int:
         if "offset" in conditions:  # `range` would accept it.
             raise TypeError("Table.delete_range() got an unexpected keyword argument 'offset'")
-        require_bound(conditions)
+        if not may_delete(self, conditions):
+            return 0
         keys = [key for key, _ in self._keys().range(**conditions)]
         for key in keys:
             del self[key]

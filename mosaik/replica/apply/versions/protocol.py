@@ -13,6 +13,11 @@ group can go back to an older release until it has written a new form of entry. 
 schema with an index on a nested field or on items. That needs no check here, because a schema comes into
 force only once every member declares it, which a member of version 8 cannot do.
 
+Version 10 has added a spec that `guards_ranges`. It changes the meaning of later commands, and no leader can
+tell beforehand which commands depend on it. So older code must stop at the spec itself. The leader therefore
+writes it only for an application's own plain `StateMachine`, and obeys ``auto_upgrade``. Every later spec
+keeps it.
+
 A member with an older release may therefore appear after the version was recorded, by a rollback or
 by joining. While that member is connected, no new form of entry may be written. But the member may find
 such entries in the log, so **each new form must make older code stop with an error**, as an unknown
@@ -22,7 +27,7 @@ serve wrongly.
 
 from collections.abc import Iterable
 
-from mosaik.protocol.versions import SUPPORTED
+from mosaik.protocol.versions import GUARDS_RANGES, SUPPORTED
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.port import CorePort
@@ -40,6 +45,16 @@ class GroupProtocol:
     def is_newest(self) -> bool:
         """True if the log has recorded the newest protocol version this node supports, or a later one."""
         return self._applier.protocol >= self._own
+
+    @property
+    def is_guard_due(self) -> bool:
+        """True if the log lacks a spec that `guards_ranges`, and every member is known to understand one."""
+        applier, view = self._applier, self._port.view
+        if view is None or applier.machine_spec.guards_ranges or not applier.code.needs_range_guard:
+            return False
+        bonds = self._member_bonds()
+        others = {each.replica.peer for each in view.configuration.members} - {self._port.peer}
+        return len(bonds) == len(others) and self.common_to(bonds) >= GUARDS_RANGES
 
     def to_record(self) -> int:
         """Return the protocol version that the leader should record in the log next.
