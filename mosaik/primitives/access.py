@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import unicodedata
+from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
 import msgspec
 
 from mosaik.encoding.codec import Codec, PlainCodec
-from mosaik.errors import PermissionDenied
+from mosaik.errors import ConfigError, PermissionDenied
 
 #: Each role includes those before it.
 Role = Literal["read", "write", "operator", "repair"]
@@ -18,6 +20,19 @@ ROLES: Final[tuple[Role, ...]] = ("read", "write", "operator", "repair")
 #: Beyond it: `GroupError` when you revoke a further name
 #: Metric: `revoked_names`
 MAX_REVOKED: Final = 10_000
+
+
+def require_whole_words(prefixes: Iterable[str], choice: str) -> None:
+    """Raise `ConfigError` if a key prefix ends within a word, and so would grant its neighbours' keys too.
+
+    ``choice`` says how the caller can allow such a prefix.
+    """
+    for prefix in prefixes:
+        if unicodedata.category(prefix[-1])[0] in "LMN":  # A letter, its mark, or a number.
+            raise ConfigError(
+                f"the prefix {prefix!r:.100} ends within a word, so it also covers {prefix + '0/'!r:.100}. "
+                f"End it with the separator of your keys, such as '/'. If you mean all of those, {choice}"
+            )
 
 
 class OperatorCommand:

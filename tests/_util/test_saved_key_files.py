@@ -25,7 +25,9 @@ def test_key_with_a_byte_order_mark_is_the_same_key(tmp_path, encoding):
     assert GroupKey.from_file(resaved(key)).reveal() == key.reveal()
     assert EncryptionKey.from_file(resaved(encryption)).id == encryption.id
     assert load_signing_key(resaved(signing)) == signing
-    credential = key.issue("web", role="read", prefixes=[letter * 200 for letter in "abcdefgh"])
+    credential = key.issue(
+        "web", role="read", prefixes=[letter * 199 + "/" for letter in "abcdefgh"]
+    )
     assert holds_credential(path := resaved(credential))
     assert Credential.from_file(path).reveal() == credential.reveal()
 

@@ -16,7 +16,7 @@ from mosaik._util.secret_file import CREDENTIAL_PREFIX, read_secret_file, write_
 from mosaik._util.validation import Seconds, seconds
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, ConfigError
-from mosaik.primitives.access import ROLES, Role
+from mosaik.primitives.access import ROLES, Role, require_whole_words
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.protocol.identity.credential import (
@@ -194,6 +194,7 @@ class GroupKey:
         role: Role,
         expires_in: Seconds | None = None,
         prefixes: Iterable[str] | None = None,
+        partial_prefixes: bool = False,
         allow: Iterable[str] | None = None,
         allow_watch: bool = False,
     ) -> Credential:
@@ -207,7 +208,10 @@ class GroupKey:
                 the methods of `Operator`, except those that concern keys and credentials, or correct
                 rows. "repair" also allows corrections.
             expires_in: The lifetime, in seconds or as a ``timedelta``. By default, it does not expire.
-            prefixes: For `KeyValue`, the only prefixes of the keys and lock names that it may use.
+            prefixes: For `KeyValue`, the only prefixes of the keys and lock names that it may use. Each
+                must end with a separator, such as "/".
+            partial_prefixes: Allow a prefix that ends with a letter or a digit. "tenant1" then also covers
+                the keys of "tenant10".
             allow: For a `Machine`, the names of the only commands and queries that it may call. A method
                 that is declared with ``name=`` goes by that name.
             allow_watch: Let a credential with ``allow`` watch the machine's events. Others always may.
@@ -236,10 +240,14 @@ class GroupKey:
         name, issuer = check_caller_name(name), self.fingerprint
         claims = Claims(name, role, limits, expires_in, issuer, self.lineage, calls, allow_watch)
         try:
-            return self.credential_for(encode_claims(claims))
+            encoded = encode_claims(claims)
         except CodecError as error:
             what = "names in allow" if calls else "prefixes"
             raise ConfigError(f"the {what} are too long; use fewer ({error})") from None
+        if not partial_prefixes:
+            choice = "pass partial_prefixes=True, or --partial-prefixes on the command line"
+            require_whole_words((each.decode() for each in limits), choice)
+        return self.credential_for(encoded)
 
     def credential_for(self, claims: bytes) -> Credential:
         """Derive the `Credential` with these encoded claims, which state its holder's name and rights.

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from mosaik import GroupKey
 from mosaik.cli import main
 from mosaik.machines import KeyValue
 from tests.client.settings import OVER_TLS
@@ -29,6 +30,9 @@ def test_issue_checks_the_allowed_names_and_show_lists_them(
     KEY.write_file("group.key")
     issue = "key issue web --role write --output"
     configure("mosaik.machines:KeyValue")
+    assert "--partial-prefixes" in run(f"{issue} part.key --prefix a", 1)
+    run(f"{issue} part.key --prefix a --partial-prefixes")
+    assert json.loads(run("key show part.key --json"))["prefixes"] == "a"
     assert "use --prefix" in run(f"{issue} web.key --allow Put", 2)
     configure("tests.client.shop:Shop")
     assert "did you mean place?" in run(f"{issue} web.key --allow count,plaec", 2)
@@ -67,3 +71,17 @@ async def test_issued_credential_works_until_it_is_revoked(
     assert "needs the group key" in await run(again, 1)
     assert json.loads(await run("key revoke web --json")) == {"revoked": "web"}
     assert "is revoked" in await run("kv get mode --key-file web.key", 4)
+
+    for name, path in ("app", "app.key"), ("api", "leaked"):
+        await run(f"key issue {name} --role write --output {path}")
+        assert json.loads(await run(f"key revoke {path} --json")) == {"revoked": name}
+        assert "is revoked" in await run(f"kv get mode --key-file {path}", 4)
+
+    await run("key issue team/a --role read --output team.key")
+    for path in "missing.key", "team/a", "group.key":
+        assert "add --by-name" in await run(f"key revoke {path}", 1)
+    GroupKey.generate().issue("team/a", role="read").write_file("foreign.key")
+    assert "another group key" in await run("key revoke foreign.key", 1)
+    await run("kv get mode --key-file team.key")
+    await run("key revoke team/a --by-name")
+    assert "is revoked" in await run("kv get mode --key-file team.key", 4)

@@ -72,6 +72,10 @@ def test_key_from_a_validator_cannot_issue_in_any_form() -> None:
         ({"prefixes": []}, "takes a list"),
         ({"prefixes": ["a/", ""]}, "takes a list"),
         ({"prefixes": [b"a/"]}, "takes a list"),
+        ({"prefixes": ["", "a"], "partial_prefixes": True}, "takes a list"),
+        ({"prefixes": ["a/", "tenant1"]}, "also covers 'tenant10/'.*partial_prefixes=True"),
+        ({"prefixes": ["jobs/é"]}, "ends within a word"),
+        ({"prefixes": ["cafe\u0301"]}, "ends within a word"),
         ({"prefixes": ["a" * 3000]}, "too long"),
         ({"role": "operator", "prefixes": ["a/"]}, "takes no prefixes"),
     ],
@@ -80,6 +84,13 @@ def test_issue_refuses_an_invalid_argument(arguments: dict[str, Any], message: s
     defaults: dict[str, Any] = {"name": "web", "role": "write"}
     with pytest.raises(ConfigError, match=message):
         KEY.issue(**(defaults | arguments))
+
+
+def test_prefix_ends_with_any_separator_or_by_choice_within_a_word():
+    separated = ("a/", "a:", "a.", "a-", "a_")
+    assert KEY.issue("web", role="read", prefixes=iter(separated)).prefixes == separated
+    partial = KEY.issue("web", role="read", prefixes=["a"], partial_prefixes=True)
+    assert Credential.from_secret(partial.reveal()).prefixes == ("a",)
 
 
 def test_credential_of_a_later_format_is_refused_by_number_and_is_no_group_key(
