@@ -64,7 +64,7 @@ def test_node_refuses_its_variable_unless_it_gets_the_argument(
     ("variable", "step"),
     [
         ("MOSAIK_URL", lambda it: it.with_log_storage("memory")),
-        ("MOSAIK_MAX_VOTERS", lambda it: it.with_consensus_config(ConsensusConfig())),
+        ("MOSAIK_MAX_VOTERS", lambda it: it.with_consensus_config(ConsensusConfig(max_voters=5))),
         (
             "MOSAIK_BOOTSTRAP_EXPECT",
             lambda it: it.with_consensus_config(ConsensusConfig(bootstrap_expect=3)),

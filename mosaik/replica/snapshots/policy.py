@@ -3,6 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import Final, Self
 
+from mosaik._util.overrides import Overrides
 from mosaik.errors import ConfigError
 from mosaik.storage.snapshots import SnapshotStore
 from mosaik.storage.url import StorageURL
@@ -12,10 +13,11 @@ _MAX_INT: Final = 2**63 - 1
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class SnapshotPolicy:
+class SnapshotPolicy(Overrides):
     """When this node takes snapshots, how many it keeps, and where (thesis §5.1).
 
-    The policy is local. It is not part of the group id, so members may differ.
+    The policy is local. It is not part of the group id, so members may differ. In a group, a setting
+    that is not passed has the value of the node's `[snapshots]` section.
 
     A snapshot is due when the entries applied since the last one reach `entries` or `size`, and
     take `log_ratio` times the bytes of that snapshot before compression. A large state is therefore
@@ -55,7 +57,7 @@ class SnapshotPolicy:
     rate: int = 64 * 1024 * 1024
     enabled: bool = True
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, _passed: frozenset[str]) -> None:
         for name in ("entries", "size", "keep", "rate"):
             _require_count(name, getattr(self, name), _MAX_KEEP if name == "keep" else _MAX_INT)
         _require_number("log_ratio", self.log_ratio, 1)
