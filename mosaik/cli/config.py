@@ -8,20 +8,17 @@ from __future__ import annotations
 import os
 from collections.abc import Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from mosaik._system.fs import is_file
 from mosaik.cli.local_classes import allow_local_stores, search_working_directory
-from mosaik.config import DEFAULT_STORE, PATH_VARIABLE, Config, read_config
+from mosaik.config import DEFAULT_FILE, DEFAULT_STORE, PATH_VARIABLE, Config, read_config
 from mosaik.errors import ConfigError
 
 if TYPE_CHECKING:
     from mosaik.groups import GroupKey
     from mosaik.machines import StateMachine
     from mosaik.protocol.identity.config import GroupConfig
-
-#: Read if neither ``--config`` nor the environment names a file.
-DEFAULT_FILE: Final = "mosaik.toml"
 
 
 def find_config(path: str | None) -> str | None:

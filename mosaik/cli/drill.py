@@ -35,7 +35,13 @@ from mosaik.cli.echo import echo
 from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import cluster_option, config_option, encryption_option, json_option
 from mosaik.cli.output import print_admin_warnings, print_json, print_warning, progress_bar
-from mosaik.config import Config, NetworkSection, SnapshotsSection, StorageSection
+from mosaik.config import (
+    Config,
+    NetworkSection,
+    SnapshotsSection,
+    StorageSection,
+    refuse_bare_variables,
+)
 from mosaik.errors import ConfigError, GroupError, MosaikError
 from mosaik.groups import Group
 from mosaik.machines import StateMachine
@@ -87,6 +93,7 @@ def drill(
     """
     point = None if until is None else parse_point(until)
     config = load_config(config_file, {})
+    refuse_bare_variables(config, () if source else {"backup"})
     source = source or config.backup.url
     if source is None:
         raise ConfigError("there is no backup to drill; name a URL or a file, or set [backup] url")

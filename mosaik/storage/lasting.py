@@ -1,10 +1,10 @@
-"""Checks of whether a store's files survive a reboot and the replacement of the node's container.
+"""Checks of whether a store's files survive a reboot, a deploy and the replacement of the node's container.
 
 A store that syncs every write still loses its logs with the file system that holds them. The node's status
-reports a file system that is known to be temporary, and `mosaik node` creates no log there. Moving a log to
-another store requires more, because it deletes the old copy: the new location must be known to be persistent.
-For a path outside the data directory, neither is known. It may be on a volume, or below a mount point whose
-volume was forgotten. The functions block.
+reports a file system that is known to be temporary, and a deployed node creates no log there, nor inside a
+release directory. Moving a log to another store requires more, because it deletes the old copy: the new
+location must be known to be persistent. For a path outside the data directory, neither is known. It may be on
+a volume, or below a mount point whose volume was forgotten. The functions block.
 """
 
 from contextlib import suppress
@@ -12,6 +12,7 @@ from pathlib import Path
 
 from mosaik._system.fs import is_dir
 from mosaik._system.mounts import ASSUME_DISK_VARIABLE, ephemeral_file_system
+from mosaik._util.releases import release_link
 from mosaik.errors import ConfigError
 from mosaik.storage.contract import Capability
 from mosaik.storage.framework.store import EngineStore
@@ -28,25 +29,32 @@ def ephemeral_place(store: EngineStore) -> str:
 
 
 def require_lasting_place(store: EngineStore, data_dir: Path | None) -> None:
-    """Raise `ConfigError` if a durable store that is about to get a new log is on a temporary file system.
+    """Raise `ConfigError` if a durable store that is about to get a new log is where it would vanish.
 
     Raise it also where `require_lasting_directory` does.
     """
     if Capability.KILL_SAFE in store.describe().capabilities:
-        _refuse(f"the store {store.url}", ephemeral_place(store))
+        _refuse(f"the store {store.url}", _local_path(store), ephemeral_place(store))
         require_lasting_directory(data_dir)
 
 
 def require_lasting_directory(data_dir: Path | None) -> None:
-    """Raise `ConfigError` if the data directory is on a temporary file system.
+    """Raise `ConfigError` if the data directory is on a temporary file system, or inside a release.
 
     Wherever a log is, it is of no use without the node's key and the snapshots in that directory.
     """
     if data_dir is not None:
-        _refuse(f"the data directory {data_dir}", ephemeral_file_system(data_dir))
+        _refuse(f"the data directory {data_dir}", data_dir, ephemeral_file_system(data_dir))
 
 
-def _refuse(what: str, place: str) -> None:
+def _refuse(what: str, path: Path | None, place: str) -> None:
+    if path is not None and (link := release_link(path)) is not None:
+        raise ConfigError(
+            f"{what} is inside the release that {link} points to, and the next release would begin an "
+            "empty node, so no log was created; choose an absolute path outside the releases. If an "
+            "earlier release has the data, stop its node and move the data there. If the link is not "
+            "for releases, start the node in the directory that it points to"
+        )
     if place:
         raise ConfigError(
             f"{what} is on {place}, where a reboot or a new container erases it, so no log was created; "

@@ -5,12 +5,18 @@ import os
 import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from mosaik._util.secret_file import holds_credential
 from mosaik.client import Client
 from mosaik.client.parent_node import has_parent_node, is_restricting
-from mosaik.config import PATH_VARIABLE, names_credential, read_config
+from mosaik.config import (
+    DEFAULT_FILE,
+    PATH_VARIABLE,
+    names_credential,
+    read_config,
+    refuse_development_data,
+)
 from mosaik.errors import ConfigError
 from mosaik.groups import Group
 from mosaik.network import Network
@@ -21,8 +27,6 @@ C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 
-_DEFAULT_FILE: Final = "mosaik.toml"
-
 
 class Member(Generic[C, Q, R]):
     """Gives an application the configured `[group]`: `FastAPI(lifespan=member.lifespan)`.
@@ -30,7 +34,8 @@ class Member(Generic[C, Q, R]):
     If `key_file` holds a credential, it connects as a client with that credential. Under
     `mosaik node -- COMMAND`, it connects to that node. Otherwise it runs a member in this process.
     Creating it reads no file, so a test can import the application without a configuration.
-    Under pytest it does not start with the application's configuration; see `override`.
+    Under pytest it does not start with the application's configuration; see `override`. A server that
+    a test starts as a process needs the test's own `MOSAIK_CONFIG` or `MOSAIK_NETWORK__DATA_DIR`.
 
     Args:
         machine: The machine's class, or a function that returns a new machine.
@@ -109,9 +114,9 @@ class Member(Generic[C, Q, R]):
         It does not wait for a leader, because each command and query does that itself. If a test has assigned
         an open group to `group`, it starts no node and reads no file.
 
-        The errors are those of `Network.start` and `Network.join`, or of `Client.from_config`. It raises
-        `ConfigError` if the assigned group belongs to another event loop, or if a test under pytest has
-        neither assigned a group nor called `override`.
+        The errors are those of `Network.from_config`, `start` and `join`, or of `Client.from_config`. It
+        raises `ConfigError` if the assigned group belongs to another event loop, or if a test under pytest
+        has neither assigned a group nor called `override`.
         """
         if _is_in_use(self._group):
             yield
@@ -128,6 +133,8 @@ class Member(Generic[C, Q, R]):
                 'node, name its file: `with member.override("test.toml"), TestClient(app)`'
             )
         path = _find_file(self._override or self._config)
+        if path and self._override is None and not has_parent_node():
+            refuse_development_data(path)
         if has_parent_node() or _has_credential(path):
             client: Client[C, Q, R] = Client.from_config(path, machine=self._machine())
             self._group = client
@@ -137,10 +144,10 @@ class Member(Generic[C, Q, R]):
                 self._group = None
                 await client.close()
             return
-        async with (
-            Network.from_config(path or _DEFAULT_FILE) as network,
-            network.join(machine=self._machine()) as self._group,
-        ):
+        network = Network.from_config(path or DEFAULT_FILE)
+        # A test's data need not last.
+        network._needs_lasting_log = self._override is None  # pyright: ignore[reportPrivateUsage]
+        async with network, network.join(machine=self._machine()) as self._group:
             yield
 
 
@@ -158,8 +165,7 @@ def _check_source(source: object) -> None:
 
 
 def _is_under_pytest() -> bool:
-    # A server that a test starts as a process inherits the variables, but has not imported pytest.
-    # pytest before 8.2 sets only the second one.
+    # pytest before 8.2 sets only the second variable.
     return "pytest" in sys.modules and not os.environ.keys().isdisjoint(
         ("PYTEST_VERSION", "PYTEST_CURRENT_TEST")
     )
@@ -172,7 +178,7 @@ def _find_file(config: str | os.PathLike[str] | None) -> str | os.PathLike[str] 
     variables alone.
     """
     named = os.environ.get(PATH_VARIABLE)
-    default = _DEFAULT_FILE if os.path.isfile(_DEFAULT_FILE) else None
+    default = DEFAULT_FILE if os.path.isfile(DEFAULT_FILE) else None
     if not has_parent_node():
         return config or named or default
     if config:

@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import Client, ConsensusConfig, EncryptionKey, Network, SnapshotPolicy, blocking
 from mosaik.cli import main
-from mosaik.config import _TYPES, Config, without_settings
+from mosaik.config import _SECTIONS, _TYPES, Config, without_settings
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter
 from mosaik.tickets import Hs256, Jwt
@@ -34,6 +34,37 @@ def test_each_setting_is_refused_with_its_right_variable_and_without_its_value()
         assert without_settings({variable: "hunter2"}) == {}
 
 
+@pytest.mark.parametrize("section", _SECTIONS)
+def test_variable_that_is_named_like_a_section_is_refused(section: str) -> None:
+    variable = f"MOSAIK_{section}".upper()
+    with pytest.raises(ConfigError, match=rf"^{variable} .* to {variable}__[A-Z]") as refusal:
+        Config.load(environ={variable: "hunter2"})
+    assert "hunter2" not in str(refusal.value)
+    assert without_settings({variable: "hunter2"}) == {}
+
+
+def test_variable_of_a_section_is_accepted_only_with_the_main_setting_of_that_section() -> None:
+    environ = {"MOSAIK_STORAGE": "lmdb", "MOSAIK_NETWORK": "app"}
+    config = Config.load("mosaik.toml", environ=environ, arguments={"storage.url": "sqlite"})
+    assert config.storage.url == "sqlite"
+    with pytest.raises(ConfigError, match="MOSAIK_STORAGE__URL"):
+        Config.load("mosaik.toml", environ=environ, arguments={"backup.url": "file:///backup"})
+
+
+async def test_step_for_one_setting_excuses_no_variable_of_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with Network("app") as network:
+        stage = network.groups().with_key(KEY).with_state_machine(Counter())
+        stage = stage.with_consensus_config(ConsensusConfig(max_voters=3))
+        stage = stage.with_snapshots(SnapshotPolicy(entries=3)).with_log_storage("memory")
+        for name in ("BACKUP", "SNAPSHOTS", "CONSENSUS", "AUTO_UPGRADE", "KEEP"):
+            with monkeypatch.context() as patch:
+                patch.setenv(f"MOSAIK_{name}", "3")
+                with pytest.raises(ConfigError, match=f"^MOSAIK_{name} "):
+                    stage.join()
+
+
 def test_variable_is_accepted_if_its_setting_is_passed_or_has_that_value() -> None:
     environ = {"MOSAIK_DATA_DIR": "data", "MOSAIK_NAME": "app", "MOSAIK_KEY_FILE": "./group.key"}
     config = Config.load("mosaik.toml", environ=environ, arguments={"network.data_dir": "data/1"})
@@ -47,6 +78,8 @@ def test_variable_is_accepted_if_its_setting_is_passed_or_has_that_value() -> No
         ("MOSAIK_ENCRYPTION_KEY_FILE", {"encryption_key": EncryptionKey.generate()}),
         ("MOSAIK_ENCRYPTION_KEY", {"encryption_key": EncryptionKey.generate()}),
         ("MOSAIK_DATA_DIR", {"data_dir": "data"}),
+        ("MOSAIK_MONITORING", {"monitoring": "127.0.0.1:0"}),
+        ("MOSAIK_ETCD", {"etcd": "127.0.0.1:0"}),
     ],
 )
 def test_node_refuses_its_variable_unless_it_gets_the_argument(
@@ -63,6 +96,9 @@ def test_node_refuses_its_variable_unless_it_gets_the_argument(
 @pytest.mark.parametrize(
     ("variable", "step"),
     [
+        ("MOSAIK_STORAGE", lambda it: it.with_log_storage("memory")),
+        ("MOSAIK_BACKUP", lambda it: it.with_backup(None)),
+        ("MOSAIK_SNAPSHOTS", lambda it: it.with_snapshots(SnapshotPolicy(url="memory"))),
         ("MOSAIK_URL", lambda it: it.with_log_storage("memory")),
         ("MOSAIK_MAX_VOTERS", lambda it: it.with_consensus_config(ConsensusConfig(max_voters=5))),
         (
@@ -114,6 +150,10 @@ async def test_client_accepts_a_variable_that_was_passed_to_its_node(
         ("MOSAIK_ENCRYPTION_KEY", "node"),
         ("MOSAIK_DATA_DIR", "log inspect sqlite"),
         ("MOSAIK_KEY_FILE", "status"),
+        ("MOSAIK_BACKUP", "node"),
+        ("MOSAIK_STORAGE", "log inspect --data-dir=data"),
+        ("MOSAIK_NETWORK", "status"),
+        ("MOSAIK_GROUP", "status"),
     ],
 )
 def test_command_refuses_a_variable_whose_setting_it_uses(

@@ -127,7 +127,7 @@ class FakeNode:
     def accept(self, protocol: str, handler: Callable[[Link], Any]) -> None:
         self._handlers[protocol] = handler
 
-    def refuse_bare_variables(self, names: Collection[str]) -> None:
+    def refuse_ignored(self, names: Collection[str]) -> None:
         pass
 
     def entry(self) -> SignedPeerEntry:

@@ -19,7 +19,7 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, Duration, config_o
 from mosaik.cli.output import format_error, print_warning
 from mosaik.client.operator import Operator
 from mosaik.client.settings import CLIENT_SETTINGS, Settings, read_settings, select_group
-from mosaik.config import DEFAULT_GROUP, Config, refuse_bare_variables
+from mosaik.config import DEFAULT_GROUP, Config, passed_names, refuse_bare_variables
 from mosaik.errors import (
     AdminDisabled,
     ConfigError,
@@ -197,8 +197,7 @@ def connected_command(
         overrides = {setting: options.pop(name) or None for name, setting in _SETTINGS.items()}
         try:
             config = load_config(config_file, overrides)
-            passed = {setting.partition(".")[2] for setting, value in overrides.items() if value}
-            refuse_bare_variables(config, CLIENT_SETTINGS - passed)
+            refuse_bare_variables(config, CLIENT_SETTINGS - passed_names(overrides))
             if group in config.groups and overrides["group.key_file"]:
                 raise click.UsageError("each group has its own key; pass --group or --key-file")
             if options.get("all_groups"):

@@ -144,9 +144,12 @@ def node(
     from mosaik.cli.config import find_config, load_config
     from mosaik.cli.node.controls import SignalControls
     from mosaik.cli.node.run import run_node
+    from mosaik.config import refuse_development_data
 
     if parent is not None:
         exit_with_parent(parent)
+    if not (config_file or options["data_dir"]) and (found := find_config(None)):
+        refuse_development_data(found)
     arguments = {
         "network.data_dir": options["data_dir"],
         "network.listen": options["listen"],
@@ -172,5 +175,7 @@ def node(
         click.get_current_context().call_on_close(partial(setattr, CodeFiles, "of_process", None))
         controls = SignalControls(load, find_config(config_file))
         with controls.reloads:
+            # The nodes of the test kit and of `mosaik cluster up` have a parent, and may run anywhere.
+            controls.needs_lasting_log = parent is None
             run_node(controls, events=options["events"], control=options["control"])
     return 0

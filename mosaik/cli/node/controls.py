@@ -1,7 +1,6 @@
 """What tells a node's process to start, to reload and to stop."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -12,6 +11,7 @@ from mosaik._system.terminal import on_hangup
 from mosaik._util.code_files import CodeFiles
 from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread
+from mosaik._util.releases import working_directory
 from mosaik.cli.node.reloads import UNCHANGED, Outcome, Reloads, Result
 from mosaik.config import Config
 from mosaik.errors import ConfigError
@@ -25,15 +25,6 @@ _SCAN_INTERVAL: Final = 30.0
 
 #: Reloads the keys and tickets, and returns a message for each that could not be reloaded.
 ReloadKeys = Callable[[], Awaitable[list[str]]]
-
-
-def working_directory() -> str:
-    """Return the working directory as ``pwd -L`` does: with the links by which it was entered."""
-    logical = os.environ.get("PWD", "")
-    with suppress(OSError):
-        if os.path.isabs(logical) and os.path.samefile(logical, os.curdir):
-            return logical
-    return os.getcwd()
 
 
 class Controls:
@@ -53,6 +44,7 @@ class Controls:
         witness_files: The directory in which the node publishes its Raft term for the application's worker
             processes, if it has any.
         has_random_port: Whether the supervisor has picked the port in ``config``, which no peer can list.
+        needs_lasting_log: Whether the node creates no durable log where it would vanish.
     """
 
     def __init__(self, load: Callable[[], Config], directory: str) -> None:
@@ -64,6 +56,7 @@ class Controls:
         self.is_shutdown = True
         self.witness_files: WitnessFiles | None = None
         self.has_random_port = False
+        self.needs_lasting_log = True
 
     def listen(self) -> None:
         """Begin to accept requests to stop and to reload, on the running event loop."""

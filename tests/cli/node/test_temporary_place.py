@@ -1,6 +1,6 @@
-"""`mosaik node` creates no durable log on a file system that is known to be temporary.
+"""A deployed node creates no durable log on a temporary file system, or inside a release directory.
 
-The tests start their own node, because the refusal belongs to that command.
+The tests start their own node, because the refusal depends on how the node is created.
 """
 
 import os
@@ -11,13 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from mosaik import GroupKey, Network
+from mosaik import GroupKey, Network, blocking
 from mosaik._system.mounts import ASSUME_DISK_VARIABLE, ephemeral_file_system
+from mosaik._util.releases import release_link
 from mosaik.config import Config
 from mosaik.errors import ConfigError, GroupTerminated
 from mosaik.machines import Counter
 from mosaik.testing.processes.process import Process
-from tests.platforms import needs_linux
+from mosaik.web import Member
+from tests.platforms import needs_linux, needs_posix
 from tests.storage.stores import url_of
 from tests.support.fakes import KEY
 
@@ -78,6 +80,85 @@ async def test_existing_log_is_opened_but_gets_no_new_neighbour(temporary: Path)
 
 async def test_log_in_memory_is_not_refused(temporary: Path) -> None:
     assert await count(temporary, "memory") == 1
+
+
+def write_config(directory: Path) -> Path:
+    directory.mkdir(exist_ok=True)
+    KEY.write_file(directory / "group.key")
+    (directory / "mosaik.toml").write_text(
+        'network = { name = "app", data_dir = "data" }\ngroup.key_file = "group.key"\n'
+        "consensus.bootstrap_delay = 0"
+    )
+    return directory / "mosaik.toml"
+
+
+async def test_member_is_refused_unless_a_test_has_chosen_its_file(temporary, monkeypatch):
+    monkeypatch.setattr("mosaik.web.member._is_under_pytest", lambda: False)  # as in a server
+    member = Member(Counter, write_config(temporary))
+
+    async def serve():
+        async with member.lifespan():
+            await member.group.when().online()
+            return (await member.group.execute(Counter.Increment(1))).result
+
+    with pytest.raises(GroupTerminated, match="on tmpfs"):
+        await serve()
+    with member.override(temporary / "mosaik.toml"):
+        assert await serve() == 1
+    assert await serve() == 2
+
+
+def test_blocking_node_from_a_file_is_refused(temporary):
+    network = blocking.Network.from_config(write_config(temporary))
+    with network, network.join() as group, pytest.raises(GroupTerminated, match="on tmpfs"):
+        group.when().online()
+
+
+@needs_posix("symbolic links")
+async def test_only_a_deployed_node_refuses_a_new_log_inside_a_release(tmp_path):
+    write_config(tmp_path / "1")
+    (tmp_path / "current").symlink_to("1")
+    data_dir = tmp_path / "current/data"
+    async with (
+        Network.from_config(tmp_path / "current/mosaik.toml") as network,
+        network.join() as group,
+    ):
+        with pytest.raises(GroupTerminated, match="inside the release"):
+            await group.when().online()
+    with pytest.raises(GroupTerminated, match=r"the store .* inside the release"):
+        await count(tmp_path / "outside", url_of("sqlite", tmp_path / "1"))
+    assert await count(data_dir, "sqlite", is_embedded=True) == 1
+    assert await count(data_dir, "sqlite") == 2
+
+
+@needs_posix("symbolic links")
+@pytest.mark.parametrize(
+    ("directory", "path", "link"),
+    [
+        ("app/current", "app/current/data", "app/current"),
+        ("app/releases/1", "app/releases/1/var/data", "app/current"),
+        ("live", "disk/2/data", "live"),
+        ("app/current", "app/current/shared/data", None),
+        ("app/current", "app/data", None),
+        ("app", "live/data", None),
+        ("project", "project/data", None),
+    ],
+)
+def test_release_is_recognized_by_its_link(tmp_path, monkeypatch, directory, path, link):
+    root = tmp_path.resolve()
+    for name, target in {
+        "app/current": "app/releases/1",
+        "app/current/shared": "app/shared",
+        "live": "disk/2",
+        "project": "disk/project",
+    }.items():
+        (root / target).mkdir(parents=True)
+        (root / name).symlink_to(root / target)
+    monkeypatch.chdir(root / directory)
+    monkeypatch.setenv("PWD", str(root / directory))
+    assert release_link(root / path) == (link and root / link)
+    monkeypatch.setattr("os.path.ismount", lambda each: each.name == "data")
+    assert release_link(root / path) is None
 
 
 @needs_linux("tmpfs is recognized only there")

@@ -118,7 +118,7 @@ class _SimHost:
         self._transport = transport
         self._discovery = discovery
 
-    def refuse_bare_variables(self, names: Collection[str]) -> None:
+    def refuse_ignored(self, names: Collection[str]) -> None:
         pass
 
     def entry(self) -> SignedPeerEntry:

@@ -39,6 +39,7 @@ import signal
 import time
 from collections.abc import Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -56,9 +57,9 @@ from mosaik._system.terminal import on_hangup
 from mosaik._util.given_paths import check_path
 from mosaik._util.logging import get_logger
 from mosaik._util.loops import run_in_thread, run_together
+from mosaik._util.releases import release_link, working_directory
 from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.config import find_config, load_config
-from mosaik.cli.node.controls import working_directory
 from mosaik.cli.node.host.children import Child, Command, MemberProcess
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
 from mosaik.cli.node.reloads import UNCHANGED, Outcome, Reloads, Result
@@ -122,7 +123,7 @@ def run_host(
         )
     configure_logging(config.logging)
     arguments = arguments | _fixed_settings(config)
-    _warn_of_data_in_release(directory, arguments["network.data_dir"])
+    _warn_of_data_in_release(arguments["network.data_dir"])
     if key_file := arguments.get("group.key_file"):  # The command may change its directory.
         arguments["group.key_file"] = os.path.join(directory, key_file)
     grace = config.consensus.task_grace_period or 0.0
@@ -163,15 +164,14 @@ def _fixed_settings(config: Config) -> dict[str, str | None]:
     }
 
 
-def _warn_of_data_in_release(directory: str, data_dir: str | None) -> None:
-    release = os.path.realpath(directory)
-    if data_dir and os.path.islink(directory) and data_dir.startswith(release + os.sep):
+def _warn_of_data_in_release(data_dir: str | None) -> None:
+    """Warn of an existing data directory there. A new log is refused."""
+    if data_dir and os.path.isdir(data_dir) and (link := release_link(Path(data_dir))):
         _logger.warning(
-            "the data directory %s is inside the release that %s points to. A restart in another "
-            "release would begin an empty node, and deleting this one deletes the data. Stop the "
-            "node, move the directory, and set an absolute data_dir",
+            "the data directory %s is inside the release that %s points to, and deleting that release "
+            "deletes the data. Stop the node, move the directory, and set an absolute data_dir",
             data_dir,
-            directory,
+            link,
         )
 
 

@@ -17,11 +17,11 @@ from tests.platforms import needs_posix
 TIMEOUT = 120
 needs_signals = needs_posix("signals")
 
-#: It has no address, and its data directory is in the release.
+#: It has no address.
 CONFIG = """
 [network]
 name = "test"
-data_dir = "data"
+data_dir = "../data"
 [storage]
 url = "sqlite"
 [clients]

@@ -58,7 +58,7 @@ def test_web_member_connects_after_setup_and_its_status_is_the_nodes(host: Host)
     host.start(command=[sys.executable, "-c", WEB_APPLICATION])
     assert host.process.communicate(timeout=TIMEOUT)[0] == "Client 1\n"
     assert host.process.returncode == 7
-    assert f"created the data directory {(host.directory / 'data').resolve()}" in host.log
+    assert f"created the data directory {(host.root / 'data').resolve()}" in host.log
     assert host.log.endswith("stopped\n")
 
 
@@ -68,7 +68,25 @@ def test_member_on_a_port_that_the_supervisor_picked_bootstraps_alone(host: Host
     (host.directory / "mosaik.toml").write_text(defaults)
     host.start(command=[sys.executable, "-c", WEB_APPLICATION])
     assert host.process.communicate(timeout=TIMEOUT)[0] == "Client 1\n"
-    assert (host.directory / "data" / "sqlite.db").exists()
+    assert (host.root / "data" / "sqlite.db").exists()
+
+
+@needs_signals
+@pytest.mark.slow
+def test_new_log_inside_a_release_is_refused_but_an_existing_one_opens(host: Host) -> None:
+    inside, command = CONFIG.replace("../data", "data"), [sys.executable, "-c", WEB_APPLICATION]
+    host.release("one", config=inside)
+    host.start(command=command)
+    assert host.process.communicate(timeout=TIMEOUT)[0] == ""
+    assert re.search("inside the release that .*current points to.* no log was created", host.log)
+    host.release("two", config=inside)
+    for total, directory in enumerate([host.root / "one", host.directory], 1):
+        host.directory = directory
+        host.start(command=command)
+        assert host.process.communicate(timeout=TIMEOUT)[0] == f"Client {total}\n"
+        (host.root / "current").unlink()
+        (host.root / "current").symlink_to("one")
+    assert "deleting that release deletes the data" in host.log
 
 
 @needs_signals
@@ -76,7 +94,6 @@ def test_sighup_deploys_only_changed_code_that_the_group_accepts(host: Host) -> 
     host.release("one")
     host.start("--leave-on-shutdown")
     assert host.ask("add()") == "1"
-    assert "is inside the release" in host.log
     first = host.member
 
     host.release("same")
@@ -193,7 +210,7 @@ def test_missing_program_exits_with_127_before_any_data_exists(host: Host) -> No
     host.start(command=["no-such-program"])
     assert host.finish() == 127
     assert "cannot run no-such-program" in host.log
-    assert not (host.directory / "data").exists()
+    assert not (host.root / "data").exists()
 
 
 @pytest.mark.slow
@@ -202,8 +219,8 @@ def test_command_and_deploy_use_the_clients_ticket(host: Host) -> None:
     directory, issuer = host.directory, Es256SigningKey.random()
     issuer.verifying_key().write_file(directory / "issuer.pub")
     tickets = JwtTicketBuilder(issuer).expires_in(timedelta(hours=1))
-    (directory / "data").mkdir(mode=0o700)
-    for key_file, ticket_file in {"data/key": "member.jwt", "web.key": "web.jwt"}.items():
+    (host.root / "data").mkdir(mode=0o700)
+    for key_file, ticket_file in {"../data/key": "member.jwt", "web.key": "web.jwt"}.items():
         secret = SecretKey.generate()
         write_key_file(directory / key_file, secret)
         (directory / ticket_file).write_bytes(tickets.build(secret.peer).data)
