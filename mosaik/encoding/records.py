@@ -289,6 +289,17 @@ def is_frozen(cls: Any) -> bool:
     return cls.__setattr__.__name__ == "_frozen_setattrs" and cls.__eq__ is not object.__eq__
 
 
+def is_extensible(cls: Any) -> bool:
+    """Return True if a class only derives from a frozen dataclass or a named tuple.
+
+    Its fields cannot be assigned, but Python lets a caller set any other attribute.
+    """
+    if issubclass(cls, tuple):
+        return bool(cls.__dictoffset__)
+    name = "__dataclass_params__"
+    return hasattr(cls, name) and name not in vars(cls) and is_frozen(cls)
+
+
 @lru_cache(maxsize=1024)
 def fields_of(cls: Any) -> tuple[RecordField, ...]:
     """Return the fields of a record class in order. Type variables are not substituted.

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.encoding.digest import Digest
-from mosaik.encoding.records import fields_of, is_frozen
+from mosaik.encoding.records import fields_of, is_extensible, is_frozen
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_form import TextForm
 from mosaik.encoding.wire_type import (
@@ -225,6 +225,11 @@ def find_unhashable(of: Any) -> str:
         if isinstance(part, _UNHASHABLE) or not _is_hashed_by_value(part):
             return cls.__name__ if cls is not None else type(part).__name__
     return ""
+
+
+def has_extensible_class(of: Any) -> bool:
+    """Return True if a caller can set attributes on a frozen part of the type; see `is_extensible`."""
+    return any(isinstance(it, Record) and is_extensible(class_of(it)) for it in walk(type_info(of)))
 
 
 def class_of(part: Record) -> Any:

@@ -15,7 +15,7 @@ from mosaik.encoding.chunks import decode_items, encode_items, require_end
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.schema import describe_shape
-from mosaik.encoding.type_info import find_unhashable
+from mosaik.encoding.type_info import find_unhashable, has_extensible_class
 from mosaik.errors import CodecError, ConfigError, InvalidRequest
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import Command, Query
@@ -173,7 +173,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
             unhashable_part = find_unhashable(self._key)
             # A caller that modified a mutable result would change only this replica, so results are
             # copied. A round trip through the codec takes a fifth of the time of `deepcopy`.
-            self._copy_results = bool(find_unhashable(self._value))
+            self._copy_results = bool(find_unhashable(self._value)) or has_extensible_class(both)
             self._key_codec: Codec[Any] = Codec(self._key, limit=sys.maxsize)
             self._value_codec: Codec[Any] = Codec(self._value, limit=sys.maxsize)
             self._dict_codec: Codec[Any] = Codec(both, limit=sys.maxsize)

@@ -149,7 +149,7 @@ class Watch:
             objects = [it for it in objects if not is_constant(it, self._trusts_frozen)]
         if not objects:
             return objects
-        if shape is None or shape.may_change:
+        if shape is None or (shape.may_change and not shape.only_gains_attributes):
             self.is_complete = False
             # A record with a cached property is frozen, and has only immutable fields.
             if shape is None or (shape.is_object and not shape.is_mutable):

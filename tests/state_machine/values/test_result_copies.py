@@ -12,7 +12,7 @@ from uuid import uuid4
 import msgspec
 import pytest
 
-from mosaik import Consistency, Digest, Rejected
+from mosaik import Consistency, Digest, Machine, Rejected, Table, command, query
 from mosaik.errors import CodecError, ResultUnavailable
 from mosaik.machines import Map, StateMachine
 from mosaik.state_machine.values.result_copies import copy_result
@@ -71,6 +71,65 @@ def test_frozen_object_that_contains_itself_is_returned() -> None:
     record = Record(None)
     object.__setattr__(record, "part", (record,))
     assert copy_result(record) is record
+
+
+@dataclasses.dataclass(frozen=True)
+class Price:
+    cents: int
+
+
+class Offer(Price):
+    discount = 0
+
+
+class Point(NamedTuple):
+    cents: int
+
+
+class MarkedPoint(Point):
+    discount = 0
+
+
+class Shop(Machine, name="shop"):
+    offers: Table[int, Offer]
+    points: Table[int, MarkedPoint]
+
+    @command
+    def load(self) -> None:
+        self.offers[1], self.points[1] = Offer(1), MarkedPoint(1)
+
+    @command
+    def discount(self) -> None:
+        self.offers[1].discount = 5
+
+    @query
+    def get(self) -> tuple[Offer, MarkedPoint]:
+        return self.offers[1], self.points[1]
+
+
+@pytest.mark.parametrize("cls", [Offer, MarkedPoint])
+async def test_result_that_only_derives_from_a_frozen_class_is_copied(cls, members):
+    value = cls(1)
+    assert copy_result(value) is not value
+    assert copy_result((Record(value),))[0].part is not value
+    group = (await members.start(machine=Map(cls, cls))).group
+    await group.execute(Map.Insert(value, value))
+    (await group.query(Map.Get(value))).discount = 50
+    next(iter(await group.query(Map.Items()))).discount = 50
+    assert [(a.discount, b.discount) for a, b in (await group.query(Map.Items())).items()] == [
+        (0, 0)
+    ]
+
+
+async def test_row_that_only_derives_from_a_frozen_class_is_not_shared_with_the_cache(members):
+    group = (await members.start(machine=Shop)).group
+    await group.execute(Shop.load())
+    for _ in range(3):
+        for row in await group.query(Shop.get()):
+            assert row.discount == 0
+            row.discount = 50
+    await group.execute(Shop.discount())
+    assert [row.discount for row in await group.query(Shop.get())] == [5, 0]
 
 
 class Jobs(StateMachine[str, str, Any]):
