@@ -31,7 +31,8 @@ class DictReader(Collection[Table], Mapping[K, V], Generic[K, V]):
     ) -> None:
         self._keys: Keys[K] = Keys(key_type)
         self._values: Elements[V] = Elements(value_type)
-        super().__init__(network, name, options, Table, self._keys.shape, self._values.shape)
+        shapes = (self._keys.shape, self._values.shape)
+        super().__init__(network, name, options, Table, *shapes, flaw=self._keys.flaw)
 
     def __getitem__(self, key: K) -> V:
         value = self._contents.items.get(self._keys.probe(key))

@@ -57,7 +57,9 @@ class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
         self._values: Elements[V] = Elements(value_type)
         create = partial(queue.Queue, self._priorities, capacity)
         shapes = (self._priorities.shape, self._keys.shape, self._values.shape)
-        super().__init__(network, name, options, create, *shapes, str(capacity))
+        super().__init__(
+            network, name, options, create, *shapes, str(capacity), flaw=self._keys.flaw
+        )
 
     @property
     def capacity(self) -> int | None:

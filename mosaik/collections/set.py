@@ -31,7 +31,7 @@ class SetReader(Collection[Table], AbstractSet[T], Generic[T]):
         self, network: Network, name: str, value_type: TypeOf[T], options: OpenOptions
     ) -> None:
         self._values: Keys[T] = Keys(value_type)
-        super().__init__(network, name, options, Table, self._values.shape)
+        super().__init__(network, name, options, Table, self._values.shape, flaw=self._values.flaw)
 
     def __contains__(self, value: object) -> bool:
         return self._values.probe(value) in self._contents.items

@@ -88,7 +88,10 @@ class Elements(Generic[T]):
 
 
 class Keys(Elements[T]):
-    """The codec of a collection's keys, whose type must be hashable by value."""
+    """The codec of a collection's keys, whose type must be hashable by value.
+
+    `flaw` says why no new collection may have such keys, or is empty.
+    """
 
     def __init__(self, of: TypeOf[T]) -> None:
         super().__init__(of)
@@ -96,6 +99,12 @@ class Keys(Elements[T]):
             raise ConfigError(
                 f"{of!r} cannot be the key of a collection, because {part} is not hashable by "
                 "value; use a tuple or a frozen class"
+            )
+        self.flaw = ""
+        if any(isinstance(part, inspect.DecimalType) for part in walk(type_info(of))):
+            self.flaw = (
+                "its key type has a Decimal, and 1.5 and 1.50 would be two keys; use an int, such as a "
+                "number of cents, or a str with a fixed number of digits"
             )
 
 
