@@ -10,6 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.config import GroupSection
 from mosaik.discovery.node_tickets import NodeTickets
@@ -92,6 +93,17 @@ async def test_reload_keeps_keys_when_new_ones_are_unreadable(
     assert settings.is_valid()
     assert "keeping the previous issuer keys" in problem
     assert problem in caplog.text
+
+
+@pytest.mark.parametrize("claim", ["issuer", "audience"])
+async def test_reload_fails_for_as_long_as_a_required_claim_is_not_in_force(settings, claim):
+    before = settings.group
+    settings.group = replace(before, **{claim: "ops"})
+    for _ in range(2):
+        (problem,) = settings.renew()
+        assert "keeping the previous [group] issuer and audience" in problem
+    settings.group = before
+    assert settings.renew() == []
 
 
 @pytest.mark.parametrize("what", ["nothing", "nonsense", "expired", "wrong issuer"])
