@@ -40,7 +40,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
-      - run: sudo apt-get update && sudo apt-get install --yes strace
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends etcd-client pgbouncer prometheus strace
       - run: bash .ci/run
 
   # The example's README, with a PostgreSQL container that is killed and restarted.

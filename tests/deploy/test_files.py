@@ -28,11 +28,18 @@ VALIDATORS = {
     # The exposure is on a scale from 0 to 100. A unit without hardening has about 90.
     "systemd-analyze": ["security", "--offline=true", "--threshold=20", "systemd/mosaik.service"],
 }
+#: The option that prints only a program's own version, and the versions that lack today's syntax, as
+#: those of Debian 12 do.
+TOO_OLD = {"docker-compose": ("--short", r"^1\."), "kubectl": ("--client", r"v1\.(1\d|20)\.")}
 
 
 @pytest.mark.parametrize("program", VALIDATORS)
 def test_validator_accepts_its_file(program: str) -> None:
     require_program(program)
+    if program in TOO_OLD:
+        option, old = TOO_OLD[program]
+        if re.search(old, subprocess.check_output([program, "version", option], text=True)):
+            pytest.skip(f"this {program} is older than the format of its file")
     subprocess.run([program, *VALIDATORS[program]], cwd=DEPLOY, check=True)
 
 

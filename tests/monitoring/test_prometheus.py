@@ -74,7 +74,7 @@ async def test_no_leader_alert_fires_when_two_of_three_nodes_are_killed(tmp_path
             await (await cluster.leader()).execute(Map.Insert("key", "value"))
             await wait_for(port, "sum(mosaik_group_online) == 3")
             await wait_for(port, "count(mosaik_member_lag_entries == 0) == 3")
-            await wait_for(port, "count(rate(mosaik_proposals_total[1m])) == 9")
+            await wait_for(port, "count(rate(mosaik_proposals_total[1m])) == 3 * 5")  # outcomes
             assert await query(port, FIRING) == []
             empty = [
                 each
