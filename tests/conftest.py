@@ -251,6 +251,16 @@ def short_claim_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 0.1)
 
 
+@pytest.fixture
+def rare_resends(monkeypatch):
+    """Let a client send a command that a member does not serve only at 0, 0.8 and 1.6 s.
+
+    With ``timeout=2``, the call then raises `Offline`. A timeout that ends during an attempt, as any may at
+    the usual pace, rightly raises `OutcomeUnknown`.
+    """
+    monkeypatch.setattr("mosaik.client.dispatch.queues._RETRY_DELAY", 0.8)
+
+
 @pytest_asyncio.fixture
 async def members(tmp_path: Path) -> AsyncIterator[Members]:
     """The harness for groups in this process."""

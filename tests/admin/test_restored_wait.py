@@ -216,6 +216,7 @@ async def test_forced_recovery_of_a_waiting_cluster_accepts_commands(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("rare_resends")
 async def test_waiting_machine_refuses_a_client_and_fires_its_timer_afterwards(
     members: Members, tmp_path: Path
 ) -> None:
@@ -226,7 +227,7 @@ async def test_waiting_machine_refuses_a_client_and_fires_its_timer_afterwards(
     async with first.client(Tally()) as client:
         assert await client.query(Tally.read()) == 0
         with pytest.raises(Offline, match=REFUSED):
-            await client.execute(Tally.add(), timeout=1)
+            await client.execute(Tally.add(), timeout=2)
     for _ in range(2):
         await members.start()
     await until(lambda: first.machine.count == 1)

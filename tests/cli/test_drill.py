@@ -18,7 +18,7 @@ import pytest
 import time_machine
 from msgspec.structs import replace
 
-from mosaik import EncryptionKey, GroupKey, Machine, Network, TaskRun, command, task
+from mosaik import EncryptionKey, Group, GroupKey, Machine, Network, TaskRun, command, task
 from mosaik.cli import drill, main
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId
@@ -228,7 +228,15 @@ def test_drill_fails_if_the_machine_cannot_begin_a_new_cluster(
 ) -> None:
     run_production("Fragile", Fragile.order())
     monkeypatch.setenv("FRAGILE", "1")
-    monkeypatch.setattr(drill, "_STALL_TIMEOUT", 1)
+    inspect = Group.inspect
+
+    async def lose_patience_at_the_failure(group):
+        report = await inspect(group)
+        if any("on_new_cluster" in each.message for each in report.problems):
+            monkeypatch.setattr(drill, "_STALL_TIMEOUT", 0)
+        return report
+
+    monkeypatch.setattr(Group, "inspect", lose_patience_at_the_failure)
     assert main(["drill"]) == 1
     assert "on_new_cluster" in capsys.readouterr().err
 

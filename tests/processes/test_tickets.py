@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import time
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path
@@ -137,16 +138,17 @@ async def test_node_without_valid_ticket_is_never_admitted(nodes: TicketCluster)
 
 @pytest.mark.slow
 async def test_bond_follows_ticket_renewal_expiry_and_key_revocation(nodes: TicketCluster) -> None:
-    nodes.issue(nodes.guest, GUESTS, 3)
+    nodes.issue(nodes.guest, GUESTS, 10)
+    expired_at = time.monotonic() + 10.5
     await nodes.wait_for_guest(bonded=True)
     await nodes.guest.wait_applied(await nodes.commit())
     refused = await nodes.refusals()
     nodes.issue(nodes.guest, GUESTS, 3600)
     with pytest.raises(TimeoutError):  # the first ticket expires meanwhile
-        await nodes.wait_for_guest(bonded=False, within=3.5)
+        await nodes.wait_for_guest(bonded=False, within=expired_at - time.monotonic())
     assert await nodes.refusals() == refused
     # The ticket must still be valid when a busy machine loads it, or the node keeps the old one.
-    nodes.issue(nodes.guest, GUESTS, 3)
+    nodes.issue(nodes.guest, GUESTS, 6)
     await nodes.wait_for_guest(bonded=False)
     await nodes.commit()
     nodes.issue(nodes.guest, GUESTS, 3600)

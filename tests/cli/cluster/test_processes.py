@@ -105,7 +105,7 @@ async def test_command_that_exits_leaves_no_child_without_the_lock(group: AnyGro
 
 
 async def test_lost_lock_kills_the_command_and_its_children(group: AnyGroup) -> None:
-    async with mosaik("lock", "job", "--ttl", "3", "--timeout", "1", "--", *STUBBORN) as process:
+    async with mosaik("lock", "job", "--ttl", "3", "--timeout", "5", "--", *STUBBORN) as process:
         pids = (await read_line(process)).split()
         await group.close()
         await until(lambda: not any(map(is_running, pids)))

@@ -117,6 +117,7 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
         assert client._dispatcher().member.connection is connection
 
 
+@pytest.mark.usefixtures("rare_resends")
 async def test_error_says_that_the_disk_of_the_member_is_full(members: Members) -> None:
     member = await members.start(SERVING)
     log_io = port_of(member.group).log_io
@@ -125,7 +126,7 @@ async def test_error_says_that_the_disk_of_the_member_is_full(members: Members) 
     await member.group.when().offline()
     async with member.client(Counter()) as client:
         with pytest.raises(Offline, match="its disk is full"):
-            await client.execute(ADD, timeout=0.1)
+            await client.execute(ADD, timeout=2)
 
 
 async def test_invalid_hello_is_refused(members: Members) -> None:
