@@ -128,6 +128,8 @@ class BootstrapProgress(msgspec.Struct, frozen=True):
         may_join: A connected peer has a log, or has not yet said whether it has one.
         mixed: Both durable and in-memory replicas are present. Only the durable ones can be initial voters.
         is_own: This replica itself asks for `expected`, and not only a peer.
+        unanswered: How many more of the nodes that this node lists must answer.
+        waiting_peers: The other candidates that still wait for nodes which they list.
     """
 
     candidates: int
@@ -135,6 +137,13 @@ class BootstrapProgress(msgspec.Struct, frozen=True):
     may_join: bool
     mixed: bool = False
     is_own: bool = True
+    unanswered: int = 0
+    waiting_peers: tuple[bytes, ...] = ()
+
+    @property
+    def lacks_nodes(self) -> bool:
+        """True until every node that the bootstrap needs is present."""
+        return self.candidates < self.expected or bool(self.unanswered or self.waiting_peers)
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,8 +29,8 @@ from collections.abc import (
     Iterable,
     Iterator,
     Mapping,
-    Sequence,
 )
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from mosaik._util.logging import RateLimitedLog, get_logger
@@ -80,6 +80,7 @@ class BootstrapStatus(NamedTuple):
         hosts: One address for each other node that ``addresses`` name. A DNS name stands for all its hosts.
         lists_peers: A bootstrap address is not spelled as the node's own. No dial changes that.
         has_fixed_port: The node's port is configured, so other nodes may list it.
+        host_peers: The peer at each of the ``hosts`` that is known to be up.
     """
 
     addresses: tuple[str, ...] = ()
@@ -92,6 +93,7 @@ class BootstrapStatus(NamedTuple):
     hosts: frozenset[str] = frozenset()
     lists_peers: bool = False
     has_fixed_port: bool = False
+    host_peers: Mapping[str, PeerId] = MappingProxyType({})
 
 
 class _Target(NamedTuple):
@@ -118,7 +120,7 @@ class NeighbourDialer:
             If its argument is true, it returns only those that have proved over a connection that they hold
             the group key.
         own_addresses: Returns this node's addresses, which are never dialled.
-        bootstrap_hosts: The hosts to which each bootstrap address has last resolved.
+        bootstrap_hosts: The hosts to which each bootstrap address has last resolved, and the peer at each.
     """
 
     def __init__(
@@ -131,7 +133,7 @@ class NeighbourDialer:
         absent_peers: Callable[[bool], Iterable[tuple[PeerId, tuple[str, ...]]]],
         own_addresses: Callable[[], Collection[str]],
         bootstrap: Collection[str],
-        bootstrap_hosts: Mapping[str, Sequence[HostPort]],
+        bootstrap_hosts: Mapping[str, Mapping[HostPort, PeerId | None]],
     ) -> None:
         self._config = config
         self._bootstrap_hosts = bootstrap_hosts
@@ -174,22 +176,35 @@ class NeighbourDialer:
         reached = bool(self._bootstrap_peers) and synced
         untried = any(address not in self._is_own for address in addresses)
         is_dialling = untried or (bool(peers) and not synced)
-        hosts = self._distinct_hosts(addresses).difference(own_addresses)
+        hosts = self._other_hosts(addresses, neighbours)
         return BootstrapStatus(
-            addresses, reached, is_dialling, peers, hosts=hosts, lists_peers=bool(listed)
+            addresses,
+            reached,
+            is_dialling,
+            peers,
+            hosts=frozenset(hosts),
+            lists_peers=bool(listed),
+            host_peers={host: peer for host, peer in hosts.items() if peer is not None},
         )
 
-    def _distinct_hosts(self, addresses: Iterable[str]) -> frozenset[str]:
-        """Return one address for each node that these bootstrap addresses name.
+    def _other_hosts(
+        self, addresses: Iterable[str], neighbours: Container[PeerId]
+    ) -> dict[str, PeerId | None]:
+        """Return one host for each other node that these bootstrap addresses name, with its peer if it is up.
 
         Two addresses name the same node if they resolve to the same host, or one peer has answered at both.
         """
-        by_node: dict[_Key, str] = {}
+        by_node: dict[_Key, tuple[str, PeerId | None]] = {}
         for address in addresses:
-            hosts = _of_one_family(self._bootstrap_hosts.get(address, ())) or [address]
-            peer = self._bootstrap_peers.get(address) if len(hosts) == 1 else None
-            by_node.update((peer or host, host) for host in hosts)
-        return frozenset(by_node.values())
+            hosts = _of_one_family(self._bootstrap_hosts.get(address, {})) or {address: None}
+            if len(hosts) == 1:  # This node keeps a link to that peer for as long as it is up.
+                peer, (host,) = self._bootstrap_peers.get(address), hosts
+                by_node[peer or host] = host, peer if peer in neighbours else None
+            else:
+                by_node.update((peer or host, (host, peer)) for host, peer in hosts.items())
+        by_node.pop(self._catalog().local().entry.peer, None)
+        own_addresses = self._own_addresses()
+        return {host: peer for host, peer in by_node.values() if host not in own_addresses}
 
     def has_failed(self, peer: PeerId) -> bool:
         return peer in self._backoffs
@@ -331,10 +346,14 @@ class NeighbourDialer:
         self._not_before[key] = self._loop.time() + jittered(seconds)
 
 
-def _of_one_family(hosts: Sequence[HostPort]) -> list[str]:
-    """Return the IPv4 hosts or the IPv6 hosts, whichever are more. One node may have an address of each."""
-    ipv6 = [str(each) for each in hosts if ":" in each.host]
-    return max([str(each) for each in hosts if ":" not in each.host], ipv6, key=len)
+def _of_one_family(hosts: Mapping[HostPort, PeerId | None]) -> dict[str, PeerId | None]:
+    """Return the IPv4 hosts or the IPv6 hosts, because one node may have an address of each.
+
+    That is the larger family, or else the one in which more hosts have answered.
+    """
+    ipv4 = {str(each): peer for each, peer in hosts.items() if ":" not in each.host}
+    ipv6 = {str(each): peer for each, peer in hosts.items() if ":" in each.host}
+    return max(ipv4, ipv6, key=lambda family: (len(family), sum(map(bool, family.values()))))
 
 
 def _is_hostname(address: str) -> bool:

@@ -121,7 +121,7 @@ class DiscoveryService(Discovery):
         badges: Badges | None = None,
         mdns: Mdns | None = None,
         listen_problem: Callable[[], str] = str,
-        bootstrap_hosts: Mapping[str, Sequence[HostPort]] | None = None,
+        bootstrap_hosts: Mapping[str, Mapping[HostPort, PeerId | None]] | None = None,
         has_fixed_port: bool = False,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:

@@ -10,7 +10,7 @@ Versions
    operator its own in `Greeting`. A schema may have an index on a nested field or on the items of a list or
    set, which 8 cannot decode. The log and the snapshots have nothing else that 8 cannot read.
 10. The spec of a plain `StateMachine` may say that `Table.delete_range` without a bound removes no row; see
-    `MachineSpec.guards_ranges`. 9 would remove all rows, and stops at such a spec. No message has changed.
+    `MachineSpec.guards_ranges`. 9 would remove all rows, and stops at such a spec.
 
 Negotiation
 -----------

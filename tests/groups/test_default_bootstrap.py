@@ -1,4 +1,4 @@
-"""Without `bootstrap_expect`, one slip does not give a durable group on fixed ports a second cluster."""
+"""Without `bootstrap_expect`, one slip does not give a group on fixed ports a second cluster."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ import pytest
 
 from mosaik import ConfigError, ConsensusConfig, GroupKey, Offline
 from mosaik.cli import main
+from mosaik.groups import Observer
 from mosaik.machines import Counter
 from mosaik.testing import free_ports
 from mosaik.transport import resolver
+from tests.platforms import needs_linux
 from tests.replica.bonds.discovering import has_log
 from tests.services.status.reports import report_with
 from tests.support.fakes import KEY, fast
@@ -41,21 +43,96 @@ async def waits_with(member: Member, text: str):
     return next(each for each in report.problems if each.code == "not_bootstrapped")
 
 
-async def test_host_with_another_key_waits_and_names_the_others(
+async def test_host_with_another_key_is_no_second_leader_in_memory(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     addresses = loopback_addresses(3)
-    first, second = [await join(members, each, addresses) for each in addresses[:2]]
-    stray = await join(members, addresses[2], addresses, key=GroupKey.generate())
+    first, second = [await join(members, it, addresses, storage="memory") for it in addresses[:2]]
+    stray = await join(members, addresses[2], addresses, key=GroupKey.generate(), storage="memory")
     await first.group.when().online()
-    await until(lambda: len(list(stray.network.discovery().catalog().peers())) == 2)
-    problem = await waits_with(stray, "listed nodes with another key")
-    assert "1 of 2 nodes are ready to vote" in problem.message
+    names = [f"{it.network.discovery().me().label} at {it.addresses[0]}" for it in (first, second)]
+    names.sort(key=lambda name: name.rpartition(" ")[2])
+    problem = await waits_with(stray, f"listed nodes with another key: {', '.join(names)}")
+    assert "1 more of the listed nodes must answer" in problem.message
     assert "has met no other node with its key" in problem.message
-    for each in first, second:
-        assert f"{each.network.discovery().me().label} at {each.addresses[0]}" in problem.message
-    assert "bootstrap_expect = 1" in problem.remedy
     await until(lambda: "listed nodes with another key" in caplog.text)
+
+
+async def test_waiting_node_says_why_each_listed_node_has_not_answered(members: Members) -> None:
+    addresses = loopback_addresses(5)
+    waiting, _ = [await join(members, each, addresses) for each in addresses[:2]]
+    stray = await join(members, addresses[2], addresses, key=GroupKey.generate())
+    idle = await members.add(network={"listen": addresses[3], "bootstrap": addresses})
+    stray_name, idle_name = (it.network.discovery().me().label for it in (stray, idle))
+    problem = await waits_with(
+        waiting,
+        f"listed nodes that are down or unreachable: {addresses[4]}; "
+        f"listed nodes that run without this group: {idle_name} at {addresses[3]}; "
+        f"listed nodes with another key: {stray_name} at {addresses[2]}",
+    )
+    assert "3 more of the listed nodes must answer" in problem.message
+    assert "set bootstrap_expect" in problem.remedy
+    assert "A value below the number of nodes gives up the protection" in problem.remedy
+    await idle.stop()
+    await waits_with(waiting, f"down or unreachable: {', '.join(sorted(addresses[3:]))};")
+
+
+async def test_empty_hosts_wait_for_the_listed_host_with_the_data(members: Members) -> None:
+    addresses = loopback_addresses(3)
+    holder = await join(
+        members, addresses[0], addresses, consensus=fast(election_timeout=1.0, bootstrap_expect=1)
+    )
+    await holder.group.when().online()
+    await holder.group.execute(Counter.Increment(7))
+    await holder.stop()
+    empty = [await join(members, each, addresses) for each in addresses[1:]]
+    unlisted = await join(members, "127.0.0.1:0", addresses[1:])
+    await waits_with(empty[0], f"down or unreachable: {addresses[0]}")
+    await waits_with(unlisted, "have not answered")
+    await holder.start()
+    for each in *empty, unlisted:
+        await each.group.when().online()
+        assert await each.group.query(Counter.Value()) == 7
+
+
+@pytest.mark.parametrize(
+    ("voter", "other"),
+    [
+        ({}, {"consensus": UNSET._replace(leadership=Observer())}),
+        ({}, {"storage": "memory"}),
+        ({"storage": "memory"}, {"consensus": UNSET._replace(leadership=Observer())}),
+    ],
+    ids=["observers", "members in memory", "observers of a group in memory"],
+)
+async def test_listed_nodes_that_cannot_vote_have_answered(members: Members, voter, other) -> None:
+    addresses = loopback_addresses(3)
+    first = await join(members, addresses[0], addresses, **voter)
+    rest = [await join(members, each, addresses, **other) for each in addresses[1:]]
+    await asyncio.gather(*(each.group.when().online() for each in (first, *rest)))
+    assert (await first.group.execute(Counter.Increment(7))).result == 7
+    assert len(view_of(first.group).configuration.voters) == 1
+
+
+@needs_linux("several loopback addresses")
+async def test_hosts_of_one_name_answer_although_they_announce_other_names(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hosts = {f"db-{number}": [f"127.0.0.{number}"] for number in (1, 2, 3)}
+    names = hosts | {"all": [host for (host,) in hosts.values()]}
+    monkeypatch.setattr(resolver, "_getaddrinfo", lambda address: names[address.host])
+    (port,) = free_ports(1)
+
+    async def start(name: str) -> Member:
+        network = {"listen": f"{names[name][0]}:{port}", "advertise": [f"{name}:{port}"]}
+        return await members.join(
+            network={**network, "bootstrap": [f"all:{port}"]}, consensus=UNSET
+        )
+
+    first, _ = await start("db-1"), await start("db-2")
+    await waits_with(first, f"down or unreachable: 127.0.0.3:{port}.")
+    await start("db-3")
+    await first.group.when().online()
+    assert len(view_of(first.group).configuration.voters) == 3
 
 
 async def test_first_node_without_its_volume_waits_and_then_rejoins(
@@ -140,7 +217,7 @@ async def test_names_count_as_their_hosts(
     status = member.network.discovery().bootstrap_status
     await until(lambda: not status().is_dialling)
     assert len(status().hosts) == listed
-    await waits_with(member, f"1 of {3 if listed == 4 else 2} nodes")
+    await waits_with(member, f"{listed} more of the listed nodes" if listed else "1 of 2 nodes")
 
 
 async def test_peer_that_answers_at_several_addresses_counts_once(members: Members) -> None:

@@ -140,8 +140,9 @@ class BondPacer:
             return False
         if view is None or peer in self.unheard:
             return True
-        if view.bootstrap_progress is not None:
-            return len(bonded) + 1 >= view.bootstrap_progress.expected
+        if (progress := view.bootstrap_progress) is not None:
+            awaits_listed = progress.unanswered or progress.waiting_peers
+            return len(bonded) + 1 >= progress.expected and not awaits_listed
         has_quorum = len(bonded) >= len(view.configuration.voters) // 2
         return has_quorum and not (view.online and view.bootstrapped)
 

@@ -164,14 +164,16 @@ async def test_node_without_required_ticket_fails_and_learns_no_components(
 
 async def test_key_holder_without_required_ticket_cannot_stop_bootstrap(members: Members) -> None:
     first = await count_to_seven(members)
-    guarded = (await add_node(members, first, ticket=b"v")).join(steps=REQUIRE_TICKET)
+    node = await add_node(members, first, ticket=b"v")
+    guarded = node.join(consensus=fast(bootstrap_expect=1), steps=REQUIRE_TICKET)
     await guarded.when().online()
     assert (await guarded.execute(Counter.Increment(1))).result == 1
 
 
 async def test_same_key_with_other_machine_bootstraps_independently(members: Members) -> None:
     first = await count_to_seven(members)
-    other = (await add_node(members, first)).join(consensus=fast(query_timeout=5), machine=NoOp())
+    config = fast(query_timeout=5, bootstrap_expect=1)
+    other = (await add_node(members, first)).join(consensus=config, machine=NoOp())
     await other.when().online()
 
 
@@ -189,7 +191,7 @@ async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(members
     outsider.register(PROTOCOL, answer)
     discovery_of(outsider).add_groups(claimed.group_id)
     member = await add_node(members, outsider.addresses[0])
-    await member.start()
+    await member.start(consensus=fast(bootstrap_expect=1))
     assert b"heartbeat" not in await dialled[0].receive(5)
     with pytest.raises(LinkClosed):
         await dialled[0].receive(5)
@@ -295,7 +297,9 @@ async def test_node_that_stops_waiting_for_unreachable_member_warns(
     await until(lambda: first.peer in relay.network.discovery().catalog())
     secret = SecretKey.generate()
     members.world.hub.separate(secret.peer, first.peer)
-    await (await add_node(members, relay, identity=secret)).start()
+    await (await add_node(members, relay, identity=secret)).start(
+        consensus=fast(bootstrap_expect=1)
+    )
     assert caplog.text.count(f"no handshake with {first.peer.short}") == 1
 
 
@@ -311,9 +315,9 @@ async def test_node_waits_for_unanswered_bootstrap_address_and_then_joins(
     listener = members.world.hub.listening.pop(address)
     late = (await add_node(members, address)).join()
     await leave_time(LONG_ENOUGH)
-    await until(lambda: "waiting for an answer" in caplog.text or has_log(late))
+    await until(lambda: "must answer" in caplog.text or has_log(late))
     assert not has_log(late)
-    assert caplog.text.count(f"waiting for an answer from a bootstrap address ({address})") == 1
+    assert caplog.text.count(f"listed nodes that are down or unreachable: {address}") == 1
     members.world.hub.listening[address] = listener
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
@@ -329,7 +333,8 @@ async def test_empty_node_at_the_only_bootstrap_address_is_found_before_it_boots
     address = seed.addresses[0]
     # The general backoff is as long as after a long absence.
     slow = DiscoveryConfig(initial_backoff=15)
-    group = (await add_node(members, seed, discovery=slow)).join(consensus=config)
+    member = await add_node(members, seed, discovery=slow)
+    group = member.join(consensus=config._replace(bootstrap_expect=1))
     await group.when().online()
     await group.execute(Counter.Increment(7))
     await seed.start(consensus=config)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from mosaik.consensus.state.core import Core
+from dataclasses import replace
+
+from mosaik.consensus.membership import bootstrap
 from tests.planting import returns
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
@@ -23,5 +25,11 @@ _SPLIT_START = Scenario(
 
 @bug(Property.ONE_LIST_ONE_CLUSTER, seeds=20, scenario=_SPLIT_START)
 def two_of_five_listed_nodes_bootstrap(patch):
-    """A node waits for one peer instead of a majority of its list."""
-    returns(Core.least_candidates, 2).plant(patch)
+    """A node waits for one listed node instead of all."""
+    returns(bootstrap._needed_answers, 1).plant(patch)
+
+
+@bug(Property.ONE_LIST_ONE_CLUSTER, seeds=100, scenario=replace(_SPLIT_START, nodes=3))
+def majority_of_listed_nodes_bootstraps(patch):
+    """A node waits for a majority of its list, which can form again with a node that has lost its volume."""
+    returns(bootstrap._needed_answers, 1).plant(patch)

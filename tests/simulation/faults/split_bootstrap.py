@@ -1,11 +1,12 @@
 """A scripted fault: the nodes start in a partitioned network and bootstrap separate clusters.
 
 When the partitions heal, all clusters but one must be abandoned. With `Scenario.lists_all`, a second
-cluster must never be bootstrapped.
+cluster must never be bootstrapped, although one node loses its volume meanwhile.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from mosaik.machines import Map
@@ -30,13 +31,18 @@ def run_split_bootstrap(world: World, clients: Clients) -> None:
         Violation: The clusters did not merge in time, or a safety property was violated.
     """
     rng, network = world.rng, world.network
-    peers = [node.peer for node in world.nodes]
+    lists_all = world.scenario.lists_all
+    if lists_all:
+        world.scheduler.after(rng.uniform(0.5, _SPLIT_SECONDS - 2), partial(_lose_volume, world))
     cluster_in_use = b""
     while world.now < _SPLIT_SECONDS:
         network.heal()
-        inside = sorted(rng.sample(peers, rng.randrange(1, len(peers))))
-        outside = [peer for peer in peers if peer not in inside]
-        network.partition(inside, outside, one_way=rng.random() < 0.3)
+        # Nodes that list each other bootstrap only while all of them are connected.
+        if not lists_all or rng.random() < 0.6:
+            peers = [node.peer for node in world.nodes]
+            inside = sorted(rng.sample(peers, rng.randrange(1, len(peers))))
+            outside = [peer for peer in peers if peer not in inside]
+            network.partition(inside, outside, one_way=rng.random() < 0.3)
         node = world.random_node()
         if node is not None and rng.random() < 0.4:
             node.crash()
@@ -52,8 +58,21 @@ def run_split_bootstrap(world: World, clients: Clients) -> None:
         world.run_for(0.5)
         _require_one_cluster(world)
     world.is_splitting = False
-    if world.scenario.lists_all:
+    if lists_all:
         world.ledger.counts["bootstraps without bootstrap_expect"] += 1
+
+
+def _lose_volume(world: World) -> None:
+    """Restart a node with an empty disk, and often as a new peer. One that has a log is preferred."""
+    node = world.rng.choice([each for each in world.nodes if each.store.last] or world.nodes)
+    world.ledger.counts["logs lost during the bootstrap"] += bool(node.store.last)
+    if node.is_up:
+        node.crash()
+    if world.rng.random() < 0.5:
+        node.lose_identity(keeps_address=True)
+    else:
+        node.disk.wipe()
+    world.scheduler.after(0.2, node.start)
 
 
 def _require_one_cluster(world: World) -> None:

@@ -204,7 +204,7 @@ def _fenced(index: int) -> Problem:
 def bootstrap_problem(running: RunningGroup, view: View) -> Problem:
     """Return the problem of a node that belongs to no cluster yet."""
     waiting = view.bootstrap_progress
-    if waiting is None or waiting.candidates >= waiting.expected:
+    if waiting is None or not waiting.lacks_nodes:
         return describe(TEXTS, "not_bootstrapped", progress="")
     wait = running.guard.describe_wait(waiting)
     found = describe(TEXTS, "not_bootstrapped", progress=f": {wait.reason}")

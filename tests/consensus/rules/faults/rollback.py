@@ -108,7 +108,7 @@ def rollback_to_sole_voter_is_detected() -> None:
     "a quarantined replica is not an initial voter, even if its store is empty",
     bug(
         "every proposal names it and fails",
-        edits(bootstrap._candidates, " or status.quarantined", ""),
+        edits(bootstrap._has_no_log, " or status.quarantined", ""),
     ),
 )
 def quarantined_replica_is_not_proposed_as_voter() -> None:

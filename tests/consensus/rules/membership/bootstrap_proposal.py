@@ -293,7 +293,7 @@ def observer_does_not_propose() -> None:
 
 @rule(
     "an observer does not count as a possible initial voter",
-    bug("it is named in a proposal", edits(bootstrap._candidates, "or status.observer or", "or")),
+    bug("it is named in a proposal", edits(bootstrap._candidates, " or status.observer", "")),
 )
 def observer_is_not_proposed_as_voter() -> None:
     transcript = Transcript()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from mosaik.consensus import BootstrapGate, BootstrapProgress, Parameters
+import pytest
+
+from mosaik.consensus import Bonded, BootstrapGate, BootstrapProgress, Parameters
 from mosaik.consensus.faults import volatile
 from mosaik.consensus.membership import (
     bootstrap,
@@ -69,91 +71,186 @@ def closed_gate_stops_bootstrap() -> None:
     assert core_of(transcript, 1).is_bootstrap_committed
 
 
+def listing(transcript: Transcript, listed: list[int], *numbers: int) -> None:
+    """Let these nodes list the others in ``listed``. A node that does not exist yet has not been reached."""
+    peers = {node.name: node.peer for node in transcript.nodes.values()}
+    for number in numbers:
+        others = tuple(peers.get(f"n{each}") for each in listed if each != number)
+        feed(transcript, number, BootstrapGate(listed=others, has_fixed_port=True))
+
+
+def has_proposed(transcript: Transcript, number: int) -> bool:
+    core = core_of(transcript, number)
+    return not core.is_uninitialized or core.me.incarnation > 0
+
+
 @rule(
-    "an isolated replica does not bootstrap alone, and waits a bootstrap delay after its isolation ends",
-    bug("it bootstraps", edits(bootstrap._can_bootstrap, "and not alone", "")),
-    bug(
-        "it does not wait",
-        edits(bootstrap.on_gate, "state.gate.isolated and not gate.isolated", "False"),
-    ),
+    "a replica waits a bootstrap delay after it has first reached a listed node",
+    bug("it does not wait", returns(bootstrap._is_isolated, False)),
 )
-def isolated_replica_does_not_bootstrap_alone() -> None:
+def first_answer_delays_bootstrap() -> None:
     transcript = Transcript()
     do(transcript, "node 1")
-    feed(transcript, 1, BootstrapGate(isolated=True))
-    do(transcript, "run 5")
-    feed(transcript, 1, BootstrapGate())
+    listing(transcript, [1, 2], 1)
+    do(transcript, "run 5", "node 2 observer", "bond all")
+    listing(transcript, [1, 2], 1)
     do(transcript, "run 0.4")
     assert core_of(transcript, 1).is_uninitialized
     do(transcript, "run 0.2")
     assert core_of(transcript, 1).is_bootstrap_committed
 
 
-def listing(transcript: Transcript, nodes: int, *numbers: int) -> None:
-    for number in numbers:
-        feed(transcript, number, BootstrapGate(nodes=nodes))
+@rule(
+    "a durable replica without `bootstrap_expect` waits for every node that it lists",
+    bug("it waits for no other node", returns(bootstrap._needed_answers, 0)),
+    bug("it waits for a majority", returns(bootstrap._needed_answers, 2)),
+)
+def all_listed_nodes_bootstrap() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2 3")
+    listing(transcript, [1, 2, 3, 4], 1, 2, 3)
+    do(transcript, "bond all", "run 5")
+    assert not has_proposed(transcript, 1)
+    assert bootstrap.progress(core_of(transcript, 1)).unanswered == 1
+    do(transcript, "node 4")
+    listing(transcript, [1, 2, 3, 4], 1, 2, 3, 4)
+    do(transcript, "bond all", "run 3")
+    assert voters(transcript, 1) == [1, 2, 3, 4]
 
 
 @rule(
-    "a durable replica without `bootstrap_expect` waits for a majority of the nodes that it lists",
-    bug("it waits for no other node", returns(Core.least_candidates, 1)),
-    bug("it waits for half", returns(Core.least_candidates, 2)),
-    bug("it waits for all", returns(Core.least_candidates, 4)),
+    "a volatile replica without `bootstrap_expect` waits for a majority of its list, itself included",
+    bug("it waits for half", returns(bootstrap._needed_answers, 1)),
+    bug("it waits for all", returns(bootstrap._needed_answers, 3)),
 )
-def majority_of_listed_nodes_bootstraps() -> None:
+def majority_of_listed_volatile_nodes_bootstraps() -> None:
     transcript = Transcript()
-    do(transcript, "node 1 2")
-    listing(transcript, 4, 1, 2)
+    do(transcript, "node 1 2 volatile")
+    listing(transcript, [1, 2, 3, 4], 1, 2)
     do(transcript, "bond all", "run 5")
-    assert core_of(transcript, 1).is_uninitialized
-    do(transcript, "node 3")
-    listing(transcript, 4, 3)
+    assert not has_proposed(transcript, 1)
+    do(transcript, "node 3 volatile")
+    listing(transcript, [1, 2, 3, 4], 1, 2, 3)
     do(transcript, "bond all", "run 3")
     assert voters(transcript, 1) == [1, 2, 3]
 
 
 @rule(
-    "a replica makes no proposal that is too small for the list of a peer",
-    bug("the peer does not state its number", returns(Core.least_voters, 1)),
+    "a listed observer or volatile replica has answered, although it does not vote",
+    bug(
+        "only voters answer",
+        edits(bootstrap._unanswered, "peer in core.peers and", "False and"),
+    ),
 )
-def majority_of_a_peers_list_applies() -> None:
+def listed_non_voters_answer() -> None:
     transcript = Transcript()
-    do(transcript, "node 1 2")
-    listing(transcript, 5, 2)
-    do(transcript, "bond all", "run 10")
-    core = core_of(transcript, 1)
-    assert (core.is_uninitialized, core.me.incarnation) == (True, 0)
-    assert bootstrap.progress(core) == BootstrapProgress(2, 3, may_join=False, is_own=False)
+    do(transcript, "node 1", "node 2 observer", "node 3 volatile")
+    listing(transcript, [1, 2, 3], 1, 2, 3)
+    do(transcript, "bond all", "run 3")
+    assert voters(transcript, 1) == [1]
 
 
 @rule(
-    "a majority of the list must meet even if fewer may vote, and it does not raise `max_voters`",
+    "a node that is not listed does not stand in for a listed one",
+    bug(
+        "any peer counts",
+        edits(bootstrap._unanswered, "listed = _listed(core)", "listed = core.peers"),
+    ),
+)
+def unlisted_node_does_not_answer() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2 3")
+    listing(transcript, [1, 2, 4], 1, 2)
+    do(transcript, "bond all", "run 5")
+    assert not any(has_proposed(transcript, number) for number in (1, 2, 3))
+
+
+@rule(
+    "a listed node has not answered before it says that it has no log",
+    bug(
+        "to be connected is enough",
+        edits(bootstrap._unanswered, "_has_no_log(core, core.peers[peer])", "True"),
+    ),
+)
+def silent_listed_node_has_not_answered() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2", "crash 2")
+    listing(transcript, [1, 2], 1)
+    feed(transcript, 1, Bonded(transcript._one("2").peer))
+    do(transcript, "run 10")
+    assert not has_proposed(transcript, 1)
+
+
+@rule(
+    "a replica makes no proposal while another candidate waits for its list, and makes one right after",
+    bug("the peer does not say that it waits", skips(bootstrap._update_status)),
+    bug("the peer is ignored", returns(bootstrap._waiting_peers, ())),
+    bug(
+        "the peer does not say that it is ready",
+        edits(bootstrap._update_status, "core.announce()", "pass"),
+    ),
+)
+def list_of_a_peer_applies() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2")
+    listing(transcript, [1, 2, 3], 2)
+    do(transcript, "bond all", "run 10.1")
+    assert not has_proposed(transcript, 1)
+    waiting = bootstrap.progress(core_of(transcript, 1))
+    assert waiting.waiting_peers == (core_of(transcript, 2).me.peer,)
+    assert waiting.lacks_nodes
+    listing(transcript, [1, 2], 2)
+    do(transcript, "run 0.3")
+    assert voters(transcript, 1) == [1, 2]
+
+
+@rule(
+    "a replica accepts no proposal before the nodes that it lists have answered",
+    bug(
+        "it accepts",
+        edits(bootstrap.on_bootstrap_request, "not _can_bootstrap(core, voters)", "False"),
+    ),
+)
+def acceptor_waits_for_its_list() -> None:
+    transcript = Transcript()
+    do(transcript, "node 1 2")
+    listing(transcript, [1, 2, 3], 2)
+    with pytest.MonkeyPatch.context() as patch:  # A peer that speaks protocol 9 proposes anyway.
+        returns(bootstrap._waiting_peers, ()).plant(patch)
+        do(transcript, "bond all", "run 10")
+    assert has_proposed(transcript, 1)
+    assert not core_of(transcript, 1).is_bootstrap_committed
+
+
+@rule(
+    "a durable replica with a fixed port that lists no node meets a peer, even if only one may vote",
     bug("all that have met vote", returns(Core.least_voters, 2)),
     bug("only the voters must meet", returns(Core.least_candidates, 1)),
 )
-def majority_beyond_max_voters_meets() -> None:
+def fixed_port_waits_for_a_peer() -> None:
     transcript = Transcript()
     transcript.scenario = replace(transcript.scenario, max_voters=1)
     do(transcript, "node 1")
-    listing(transcript, 3, 1)
+    listing(transcript, [], 1)
     do(transcript, "run 5")
     assert bootstrap.progress(core_of(transcript, 1)) == BootstrapProgress(1, 2, may_join=False)
     do(transcript, "node 2")
-    listing(transcript, 3, 2)
+    listing(transcript, [], 2)
     do(transcript, "bond all", "run 5")
     assert voters(transcript, 2) == [1]
 
 
 @rule(
-    "the list does not count for a volatile replica, an observer, or beside a `bootstrap_expect`",
-    bug("it counts", returns(Core.least_candidates, 2)),
+    "neither a list nor a fixed port counts beside a `bootstrap_expect`, nor does a volatile replica's port",
+    bug("the port counts", returns(Core.least_candidates, 2)),
+    bug("the list counts", replaces(bootstrap._listed, lambda core: core.bootstrap.gate.listed)),
 )
-def list_counts_only_for_durable_default() -> None:
-    for options, is_set in ("volatile", False), ("", True):
+def addresses_count_only_by_default() -> None:
+    for options, is_set, listed in ("volatile", False, []), ("", True, []), ("", True, [1, 3]):
         transcript = Transcript()
         transcript.scenario = replace(transcript.scenario, restored=is_set)
         do(transcript, f"node 1 {options}", "node 2 observer")
-        listing(transcript, 3, 1, 2)
+        listing(transcript, listed, 1, 2)
         do(transcript, "bond all", "run 2")
         assert voters(transcript, 1) == [1]
 

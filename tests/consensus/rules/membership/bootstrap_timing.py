@@ -84,7 +84,7 @@ def replica_with_doubtful_store_proposes_nothing() -> None:
     bug("the earlier wait counts", wraps(bootstrap._propose_if_due, keeping("eligible_since"))),
 )
 def turn_to_propose_starts_over() -> None:
-    for obstacle, seconds in (BootstrapGate(closed=True), 2), (BootstrapGate(isolated=True), 0):
+    for obstacle, seconds in (BootstrapGate(closed=True), 2), (BootstrapGate(listed=(None,)), 0):
         transcript = Transcript()
         do(transcript, "node 1 2 expect=2")
         feed(transcript, 1, BootstrapGate(closed=True))
