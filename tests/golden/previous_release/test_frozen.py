@@ -7,19 +7,12 @@ import pytest
 from msgspec import msgpack
 
 from mosaik.encoding.codec import PlainCodec
-from mosaik.protocol.clients.wire import Hello
-from mosaik.protocol.operators.operator_protocol import Greeting
-from mosaik.protocol.reports.group import GroupReport
 from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import COMMITS, PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {
-    Hello: [", protocol=8"],
-    Greeting: [", protocol=8"],
-    GroupReport: [", is_background=False"],
-}
+APPENDED: dict[type[msgspec.Struct], list[str]] = {}
 
 
 def begins_with(new: Any, old: Any) -> bool:
@@ -48,7 +41,7 @@ def is_extended(sample: str) -> bool:
 
 
 #: The optional fields that documents with named fields have gained since. The previous release skips them.
-NAMED_ADDITIONS = [", has_random_port=False"]
+NAMED_ADDITIONS: list[str] = []
 
 
 @pytest.mark.parametrize("name", ["messages.txt", "frames.txt", "fields.txt"])

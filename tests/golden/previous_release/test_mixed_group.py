@@ -81,18 +81,16 @@ async def test_group_in_memory_keeps_its_tokens_rising_under_both_releases(
         assert tokens() == sorted({*tokens()})
 
 
-@pytest.mark.parametrize("storage", [None, "sqlite"], ids=["default", "sqlite"])
 async def test_upgrade_in_turn_under_load_survives_a_kill_of_all(
-    tmp_path: Path, previous: Path, storage: str | None
+    tmp_path: Path, previous: Path
 ) -> None:
-    """The default store of the previous release is memory."""
     cluster = Cluster(
         tmp_path,
         machine=f"{Ledger.__module__}:numbers",
         consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
         wrapper=wrapper_of(Path()),
     )
-    for node in cluster if storage is None else ():
+    for node in cluster:
         del node.settings["storage"]
     acknowledged: list[str] = []
 
@@ -119,7 +117,7 @@ async def test_upgrade_in_turn_under_load_survives_a_kill_of_all(
             first, second, third = cluster
             for node, end in (first, first.kill), (second, second.stop), (third, third.kill):
                 await more_writes()
-                assert (node.data_dir / "sqlite.db").exists() is (storage is not None)
+                assert (node.data_dir / "sqlite.db").exists()
                 await end()
                 await start([(node, ROOT)])
             await more_writes()
@@ -127,8 +125,7 @@ async def test_upgrade_in_turn_under_load_survives_a_kill_of_all(
             for writer in writers:
                 writer.cancel()
 
-        # The rollback: the previous release must be told where the log is.
-        first.settings["storage"] = {"url": "sqlite"}
+        # A rollback.
         await start([(first, previous), (second, ROOT), (third, ROOT)])
         await lead(cluster, first)
         found = await asyncio.gather(*(client.query(Map.Get(key)) for key in acknowledged))

@@ -16,7 +16,7 @@ from tests.golden.previous_release.deployment import log_of
 from tests.golden.previous_release.mixed_group import lead, operator_of, start
 from tests.platforms import needs_posix
 
-#: The previous release would find no key "owner.country" in a TypedDict, and silently leave the record out.
+#: Protocol 8 would find no key "owner.country" in a TypedDict, and silently leave the record out.
 PLAIN = """
 from typing import Annotated, TypedDict
 from mosaik import IndexOf, Machine, Table, command, query
@@ -61,8 +61,9 @@ asyncio.run(main())
 @pytest.mark.timeout(600)
 @needs_posix("env")
 async def test_index_waits_for_an_old_member_and_stops_one_that_returns(
-    tmp_path, previous, monkeypatch
+    tmp_path, installed, monkeypatch
 ):
+    previous = installed("0.16")  # It speaks only protocol 8.
     (tmp_path / "plain_licences.py").write_text(PLAIN)
     (tmp_path / "indexed_licences.py").write_text(INDEXED)
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
@@ -112,7 +113,7 @@ async def test_index_waits_for_an_old_member_and_stops_one_that_returns(
             await deploy(previous, "plain", old)
         assert "index.fields[0]" in log_of(old)
 
-        # The manual's steps for a rollback.
+        # The steps for a rollback.
         await deploy(ROOT, "plain", new, old)
         await upgrade()
         async with operator_of(cluster) as operator:
