@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from mosaik._util.given_paths import refuse_secret
 from mosaik.config import EtcdSection
 from mosaik.errors import ConfigError
+from mosaik.primitives.access import require_whole_words
 from mosaik.primitives.session_header import MAX_NAME
 from mosaik.protocol.reports.expiries import ExpiryReport
 from mosaik.replica.expiries import expiry
@@ -114,9 +115,17 @@ def _load_context(settings: EtcdSection) -> ssl.SSLContext | None:
             "and in [etcd.clients] a line such as "
             'NAME = { role = "write" } for the common name of each client\'s certificate'
         )
-    for name in settings.clients:
+    for name, client in settings.clients.items():
         if not 0 < len(name.encode()) <= MAX_NAME:
             raise ConfigError(f"[etcd.clients] {name!r}: use a name of 1 to {MAX_NAME} bytes")
+        if not all(client.prefixes):
+            raise ConfigError(
+                f"[etcd.clients] {name!r}: an empty prefix covers every key. If you mean that, leave out "
+                "prefixes"
+            )
+        if not client.partial_prefixes:
+            choice = f"add partial_prefixes = true to {name!r} in [etcd.clients]"
+            require_whole_words(client.prefixes, choice)
     for path in (certificate, key, authority or ""):
         refuse_secret(path, "each TLS file of [etcd]")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

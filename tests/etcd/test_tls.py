@@ -233,6 +233,8 @@ async def test_handshakes_wait_for_their_budget(
         ({"key_file": "missing.pem"}, "key_file missing.pem cannot be loaded.*check the paths"),
         ({"clients": {"": {"role": "read"}}}, "a name of 1 to 64 bytes"),
         ({"clients": {"a": {"role": "write", "prefix": ["a"]}}}, "unknown field `prefix`"),
+        ({"clients": {"a": {"role": "write", "prefixes": ["a/", ""]}}}, "covers every key"),
+        ({"clients": {"a": {"role": "write", "prefixes": ["a"]}}}, "add partial_prefixes = true"),
     ],
 )
 async def test_incomplete_tls_settings_are_refused(
@@ -260,3 +262,11 @@ async def test_reader_transacts_writer_lists_its_lease_and_operator_revokes_it(
             await app.call("LeaseTimeToLive", ID=7, keys=True)
         await operator.call("LeaseRevoke", ID=7)
         assert await member.group.query(Get("app/a")) is None
+
+
+async def test_prefix_within_a_word_is_accepted_by_choice(authority):
+    clients = {"a": {"role": "write", "prefixes": ["a"], "partial_prefixes": True}}
+    section = authority.settings() | {"clients": clients}
+    config = Config.load(arguments={f"etcd.{name}": value for name, value in section.items()})
+    async with Network("front", etcd="127.0.0.1:0", config=config):
+        assert config.etcd.clients["a"].prefixes == ("a",)
