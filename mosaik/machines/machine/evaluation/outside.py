@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 Such code reads copies of the applied state, whose containers refuse writes. That is not enough for a thread
 pool to which a command or hook has handed its work. The pool may swallow the refusal, and an assignment to
-the field of a record cannot be refused at all. So a running command or hook fails if, during its run, another
+the field of a record is not refused at all. So a running command or hook fails if, during its run, another
 thread is refused a write, or takes a copy and modifies it.
 
 A pool's thread cannot be told from an unrelated one, so reading alone never fails a command or hook. The
@@ -69,8 +69,14 @@ class Outside:
             )
         )
 
-    def read(self, where: str, peek: Callable[[Callable[[Any], Any]], Any]) -> Any:
-        """Return a read-only copy of the attribute `where`. `peek(f)` must return `f(its value)`."""
+    def read(
+        self, where: str, peek: Callable[[Callable[[Any], Any]], Any], *, is_test: bool
+    ) -> Any:
+        """Return a read-only copy of the attribute `where`. `peek(f)` must return `f(its value)`.
+
+        With `is_test`, its records are read-only too, unless a command's thread would get other ones than
+        in a group.
+        """
         access, key = self._run_at_risk(), (where, get_ident())
         # Keep one copy per attribute and thread, to bound the memory. A modified copy is kept, so that it
         # fails the command.
@@ -78,7 +84,8 @@ class Outside:
             copy, states = access.lent[key]
             if not any(each.has_changed() for each in states):
                 return copy
-        copy = peek(partial(read_only_copy, refusal=partial(self.write_refusal, where, "modify")))
+        refusal = partial(self.write_refusal, where, "modify")
+        copy = peek(partial(read_only_copy, refusal=refusal, records=is_test and access is None))
         if access is not None and key not in access.lent:
             access.lent[key] = copy, [*states_within(copy, {}, None)]
         return copy
