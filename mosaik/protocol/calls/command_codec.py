@@ -27,6 +27,7 @@ from mosaik.primitives.session_header import (
     unwrap,
 )
 from mosaik.state_machine.protocol.calls import Command, preview
+from mosaik.state_machine.protocol.field_constraints import constraint_check
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.state_machine.protocol.value_limit import MAX_VALUES, CheckedCall
@@ -74,6 +75,7 @@ class CommandCodec:
         self._is_bounded = has_bounded_depth(machine.command_type)
         #: The classes of commands that bound it, even if others do not.
         self._bounded = bounded_structs(machine.command_type)
+        self._check_fields = constraint_check(machine.command_type)
         self._admit = None if values is None else values.check
         #: The most bytes to check in one piece, unless a single command is larger. A client gets fewer than a
         #: member, because it may leave out fields so that few bytes stand for many values.
@@ -104,6 +106,8 @@ class CommandCodec:
         try:
             payload = self._codec.encode_checked(command, self._admit)
             if type(command) in self._bounded or not self._is_too_deep(payload):
+                if self._check_fields is not None:
+                    self._check_fields(command)
                 return payload
         except CodecError as error:  # The calls below describe it.
             reraise_interruption(error)
@@ -138,7 +142,10 @@ class CommandCodec:
             raise self._invalid_command(command, str(error.__cause__)) from foreign_cause(error)
 
     def validate(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
-        """Check that every node can decode these payloads into the same types of command."""
+        """Check that every node can decode these payloads into the same types of command.
+
+        Also check the constraints on the fields of the commands.
+        """
         self._check_values(payloads, MAX_VALUES)
         is_valid = True
         try:
@@ -152,6 +159,12 @@ class CommandCodec:
             for command, payload in zip(commands, payloads, strict=True):
                 if self._is_too_deep(payload):
                     raise self._invalid_command(command, _TOO_DEEP)
+        if self._check_fields is not None:
+            for command in commands:
+                try:
+                    self._check_fields(command)
+                except CodecError as error:
+                    raise self._invalid_command(command, str(error)) from None
 
     def validate_part(self, commands: Sequence[Any], payloads: Sequence[bytes], start: int) -> int:
         """Validate as many commands from position ``start`` on as will not stall the event loop.

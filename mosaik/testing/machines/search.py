@@ -37,6 +37,7 @@ from mosaik._system.forks import call_in_fork
 from mosaik.encoding.annotations import class_in
 from mosaik.errors import Rejected
 from mosaik.machines.machine.base import Machine
+from mosaik.state_machine.protocol.field_constraints import constraint_check
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.testing.checks.snapshots import Script, check_snapshots
 from mosaik.testing.harness import MachineHarness
@@ -284,6 +285,8 @@ class Search:
                 try:
                     request = run.values.draw(draw, of)
                     codecs[action, of].encode_checked(request)
+                    if (check := constraint_check(of)) is not None:
+                        check(request)
                 except HypothesisException:
                     raise
                 except Exception as error:  # noqa: BLE001 - a caller could not send it either

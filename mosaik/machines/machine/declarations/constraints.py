@@ -2,9 +2,7 @@
 
 Pydantic checks ``Annotated[int, Field(gt=0)]`` only in a model, and msgspec ignores it. So each constraint
 that msgspec has too is added as a `msgspec.Meta`, which the caller and the receiver both check. Any other
-is refused. The fields of a class are left to that class.
-
-The metadata is recognized by its attributes and its module, because mosaik does not import Pydantic.
+is refused. The fields of a record are left to `mosaik.state_machine.protocol.field_constraints`.
 """
 
 from collections import abc
@@ -20,18 +18,15 @@ from mosaik.encoding.records import is_record
 from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import any_of, is_json_alias, validated_class
 from mosaik.errors import ConfigError
+from mosaik.state_machine.protocol.field_constraints import (
+    PACKAGES,
+    constraints_in,
+    is_field_info,
+    package_of,
+)
 
 _BOUNDS: Final = ("gt", "ge", "lt", "le", "multiple_of")
 _LENGTHS: Final = ("min_length", "max_length")
-_PACKAGES: Final = ("pydantic", "annotated_types")
-#: Metadata of those packages that accepts every value which msgspec decodes.
-_HARMLESS: Final = frozenset(
-    (
-        *("Discriminator", "DocInfo", "Doc", "Examples", "FailFast", "PlainSerializer"),
-        *("SerializeAsAny", "SkipValidation", "Strict", "Tag", "Unit", "WithJsonSchema"),
-        "WrapSerializer",
-    )
-)
 _ZONE_IS_REQUIRED: Final = {"AwareDatetime": True, "NaiveDatetime": False}
 _REMEDY: Final = (
     "Make the argument a field of a Pydantic model, which validates it when the caller creates it. "
@@ -55,7 +50,7 @@ def require_plain_default(default: Any, where: str) -> None:
 
     Outside a Pydantic model, the `Field` object itself would become the default value.
     """
-    if _is_field_info(default):
+    if is_field_info(default):
         raise ConfigError(
             f"{where}: Field() is no default of an argument. Write "
             "`NAME: Annotated[TYPE, Field(...)] = DEFAULT`"
@@ -76,7 +71,7 @@ def _translated(part: Any, aliases: tuple[Any, ...]) -> Any:
         return _annotated(datetime, msgspec.Meta(tz=_ZONE_IS_REQUIRED[part.__name__]))
     if origin is Annotated:
         inner = _translated(arguments[0], aliases)
-        if limits := dict(limit for each in arguments[1:] for limit in _limits_in(each)):
+        if limits := dict(it for each in constraints_in(arguments[1:]) for it in _limits_in(each)):
             inner = _limited(inner, limits)
         _require_checked_by_msgspec(inner, arguments[1:])
         return part if inner is arguments[0] else _annotated(inner, *arguments[1:])
@@ -89,21 +84,12 @@ def _translated(part: Any, aliases: tuple[Any, ...]) -> Any:
 
 
 def _limits_in(metadata: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the arguments of `msgspec.Meta` that one item of `Annotated` stands for."""
+    """Yield the arguments of `msgspec.Meta` that one constraint stands for."""
     cls: type[object] = metadata.__class__
-    if _is_field_info(metadata) or hasattr(metadata, "__is_annotated_types_grouped_metadata__"):
-        for each in getattr(metadata, "metadata", metadata):
-            yield from _limits_in(each)
-        return
-    is_foreign = cls.__module__.partition(".")[0] in _PACKAGES
-    if cls.__name__ in _HARMLESS and is_foreign:
-        return
-    if not is_foreign and not hasattr(metadata, "__get_pydantic_core_schema__"):
-        return
     slots: dict[str, Any] = getattr(cls, "__dataclass_fields__", {})
     names: dict[str, Any] = slots | getattr(metadata, "__dict__", {})
     limits = {name: value for name in names if (value := getattr(metadata, name)) is not None}
-    if not is_foreign or limits.keys() - {*_BOUNDS, *_LENGTHS, "pattern"}:
+    if package_of(metadata) not in PACKAGES or limits.keys() - {*_BOUNDS, *_LENGTHS, "pattern"}:
         raise TypeError(f"nothing would check {metadata!r:.200}")
     yield from limits.items()
 
@@ -140,11 +126,6 @@ def _require_checked_by_msgspec(of: Any, metadata: tuple[Any, ...]) -> None:
         given = [name for name in names if getattr(meta, name) is not None]
         if given and text_classes_of(cls := class_in(of)):
             raise TypeError(f"nothing would check {given[0]} on a {cls.__name__}")
-
-
-def _is_field_info(value: object) -> bool:
-    names = ((cls.__module__, cls.__name__) for cls in type(value).__mro__)
-    return ("pydantic.fields", "FieldInfo") in names
 
 
 def _annotated(of: Any, *metadata: Any) -> Any:
