@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from mosaik import CommandFailed, Consistency, Digest, Machine, command, query
+from mosaik import CommandFailed, ConfigError, Consistency, Digest, Machine, command, query
+from mosaik.errors import GroupTerminated
 from mosaik.machines import ApplyContext, KeyValue, StateMachine
 from mosaik.machines.key_value import Get
-from mosaik.testing import MachineHarness
+from mosaik.testing import MachineHarness, MemoryGroup
 from tests.replica.snapshots.sole_voter import running
 
 UNIT = ContextVar("unit", default="kg")
@@ -44,9 +45,9 @@ class Shares(Machine, name="shares"):
 async def test_commands_replays_and_queries_run_in_context_of_join(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with decimal.localcontext(prec=2):
-        monkeypatch.setattr(decimal.DefaultContext, "prec", 4)
-        async with running(tmp_path, Shares()) as group:
+    monkeypatch.setattr(decimal.DefaultContext, "prec", 4)
+    async with running(tmp_path, Shares()) as group:
+        with decimal.localcontext(prec=2):
             monkeypatch.undo()
             UNIT.set("lb")
             await group.execute_many([Shares.split()] * 3)
@@ -54,7 +55,7 @@ async def test_commands_replays_and_queries_run_in_context_of_join(
             with pytest.raises(CommandFailed):
                 await group.execute(Shares.fail())
             assert await group.query(Shares.distinct()) == {"0.3333 kg"}
-        assert third() == "0.33 lb"
+            assert third() == "0.33 lb"
 
 
 class Thirds(StateMachine[int, None, str]):
@@ -89,12 +90,40 @@ def test_harness_isolates_like_group() -> None:
         assert harness.query(Shares.distinct()) == {f"0.{'3' * 28} kg"}
 
 
-async def test_join_warns_of_decimal_settings_that_commands_ignore(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+REFUSAL = r"would ignore the rounding='ROUND_HALF_UP' of decimal\.getcontext.*localcontext\("
+
+
+@pytest.mark.parametrize(
+    ("storage", "error"), [("memory", ConfigError), ("sqlite", GroupTerminated)]
+)
+@pytest.mark.parametrize("machine", [Shares, Thirds])
+async def test_node_without_a_log_refuses_decimal_settings_that_commands_ignore(
+    members, machine, storage, error
+):
+    member = await members.add(machine=machine, storage=storage)
     with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
-        async with running(tmp_path, Shares()):
-            assert "Shares ignores the rounding of decimal.getcontext()" in caplog.text
+        for _ in range(2):  # The first attempt must leave no log.
+            with pytest.raises(error, match=REFUSAL):
+                await member.start()
+            await member.stop()
+    await member.start()
+
+
+@pytest.mark.parametrize("start", [MemoryGroup, MachineHarness])
+def test_blocking_join_and_harness_refuse_decimal_settings_that_commands_ignore(start):
+    context = decimal.localcontext(rounding=decimal.ROUND_HALF_UP)
+    with context, pytest.raises(ConfigError, match=REFUSAL), start(Shares):
+        pass
+
+
+async def test_node_with_a_log_starts_and_ignores_the_decimal_settings(members, caplog):
+    member = await members.start(machine=Shares)
+    await member.group.execute(Shares.split())
+    with decimal.localcontext(prec=2):
+        group = await member.restart()
+        await group.execute(Shares.split())
+        assert await group.query(Shares.distinct()) == {f"0.{'3' * 28} kg"}
+    assert "Shares would ignore the prec=2" in caplog.text
 
 
 async def test_query_of_key_value_subclass_is_isolated(tmp_path: Path) -> None:

@@ -1,7 +1,9 @@
 """Calendar schedules and the retries of periodic tasks, in the virtual time of a harness."""
 
+import sys
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
+from types import ModuleType
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -11,6 +13,7 @@ from mosaik import ConfigError, TaskRun, task
 from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.testing import MachineHarness
 from tests.machines.machine.tasks.support import SCRIPT, Bare, refuse
+from tests.support.members import DISKLESS
 
 DAY = 86400
 Harness = MachineHarness[Any]
@@ -166,20 +169,36 @@ def test_invalid_option_is_refused_at_the_declaration(
         scheduled(**options)
 
 
-def test_periodic_task_that_no_machine_lists_is_logged(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_periodic_task_that_no_machine_lists_refuses_the_join(members, monkeypatch):
     @task(cron="0 3 * * *")
     async def forgotten(run: TaskRun) -> None: ...
 
     monkeypatch.setitem(globals(), "forgotten", forgotten)
-    MachineHarness(scheduled(every=60))
-    assert "the periodic task forgotten never runs" in caplog.text
+    member = await members.add(DISKLESS, machine=scheduled(every=60))
+    with pytest.raises(ConfigError, match=r"forgotten would never run.*tasks=\[\.\.\.\].*Nightly"):
+        member.join()
 
     class Other(Bare, tasks=[forgotten]):
         pass
 
-    caplog.clear()
-    for machine in Other, scheduled(every=60):
-        MachineHarness(machine)
-    assert "never runs" not in caplog.text
+    await member.start()
+
+
+async def test_unlisted_task_in_another_module_refuses_the_machine_that_it_names(
+    members, monkeypatch
+):
+    module = ModuleType("chores")
+    monkeypatch.setitem(sys.modules, "chores", module)
+    vars(module).update(task=task, TaskRun=TaskRun)
+    exec("@task\ndef mail(run: TaskRun): ...", vars(module))
+    exec("@task(every=1)\ndef expire(run: TaskRun): return Sessions.expire()", vars(module))
+
+    class Sessions(Bare, tasks=[module.mail]):
+        pass
+
+    class Other(Bare, tasks=[module.mail]):
+        pass
+
+    with pytest.raises(ConfigError, match="expire would never run"):
+        await members.start(DISKLESS, machine=Sessions)
+    await members[0].start(machine=Other)
