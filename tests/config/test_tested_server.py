@@ -29,10 +29,16 @@ from mosaik.blocking import Network
 with Network.from_config("mosaik.toml"):
     pass
 """
+WAIT = """
+import os, time
+
+while not os.path.exists("../own/key"):
+    time.sleep(0.05)
+"""
 SERVERS = {
     "from_config": ["-c", EMBEDDED],
     "Member": ["-c", MEMBER],
-    "node": ["-m", "mosaik", "node", "--", sys.executable, "-m", "mosaik", "status", "--wait=100"],
+    "node": ["-m", "mosaik", "node", "--", sys.executable, "-c", WAIT],
 }
 
 
