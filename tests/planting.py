@@ -8,6 +8,8 @@ A bug consists of one or more changes to the library, which last for one test:
   has no name of its own. It raises `LookupError` if the text no longer matches. Add one only in
   ``tests/consensus``.
 * `Patches` takes a function that makes any other change through `pytest.MonkeyPatch`.
+
+`detection_test` makes the test that each of a file's bugs is detected.
 """
 
 from __future__ import annotations
@@ -16,9 +18,10 @@ import inspect
 import re
 import sys
 import textwrap
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import reduce
+from functools import partial, reduce
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
@@ -156,3 +159,49 @@ def register(new: Bug) -> None:
 def registered(kind: type[B]) -> list[B]:
     """Return the bugs of one class, in the order in which their modules have registered them."""
     return [each for each in _REGISTERED if isinstance(each, kind)]
+
+
+def detection_test(
+    bugs: Mapping[str, tuple[Callable[..., Any], Change | Bug]],
+    *errors: type[BaseException],
+    match: str | None = None,
+) -> Callable[..., Any]:
+    """Return a slow test that plants each bug, and expects its check to fail.
+
+    Assign it to a test's name: ``test_planted_bug_is_detected = detection_test(BUGS)``.
+
+    Args:
+        bugs: A check and a bug, by what the broken code does. A check is usually a test. It may be
+            asynchronous, and its parameters without defaults name fixtures.
+        errors: What a check may raise instead of failing an assertion.
+        match: A pattern that the failure must contain.
+    """
+
+    def fixtures_of(check):
+        parameters = inspect.signature(check).parameters.values()
+        return [each.name for each in parameters if each.default is each.empty]
+
+    @contextmanager
+    def planted(name, fixtures):
+        check, change = bugs[name]
+        change.plant(fixtures["monkeypatch"])
+        with pytest.raises((AssertionError, pytest.fail.Exception, *errors), match=match):
+            yield partial(check, **{each: fixtures[each] for each in fixtures_of(check)})
+
+    def blocking(bug_name, **fixtures):
+        with planted(bug_name, fixtures) as check:
+            check()
+
+    async def asynchronous(bug_name, **fixtures):
+        with planted(bug_name, fixtures) as check:
+            if inspect.isawaitable(result := check()):
+                await result
+
+    checks = [check for check, _ in bugs.values()]
+    test: Any = asynchronous if any(map(inspect.iscoroutinefunction, checks)) else blocking
+    # An asynchronous fixture cannot be requested from within a test, so the signature names them all.
+    names = ["bug_name", "monkeypatch", *(name for check in checks for name in fixtures_of(check))]
+    test.__signature__ = inspect.Signature(
+        [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY) for name in dict.fromkeys(names)]
+    )
+    return pytest.mark.slow(pytest.mark.parametrize("bug_name", list(bugs))(test))
