@@ -29,7 +29,7 @@ def two_of_five_listed_nodes_bootstrap(patch):
     returns(bootstrap._needed_answers, 1).plant(patch)
 
 
-@bug(Property.ONE_LIST_ONE_CLUSTER, seeds=100, scenario=replace(_SPLIT_START, nodes=3))
+@bug(Property.ONE_LIST_ONE_CLUSTER, seeds=40, scenario=replace(_SPLIT_START, nodes=3))
 def majority_of_listed_nodes_bootstraps(patch):
     """A node waits for a majority of its list, which can form again with a node that has lost its volume."""
     returns(bootstrap._needed_answers, 1).plant(patch)
