@@ -65,7 +65,7 @@ def describe_loss(
     """
     # A class may define an equality that ignores what its subclass adds.
     is_equal = equal(sent, received) and (
-        type(sent) is type(received) or not _has_fields(_class(sent))
+        sent.__class__ is type(received) or not _has_fields(_class(sent))
     )
     if is_equal and trust_equality:
         return ""
@@ -166,7 +166,7 @@ def _matches(member: inspect.Type, received: Any) -> bool:
 
 def _parts(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
     if isinstance(declared, _RECORDS):
-        for field in declared.fields if type(sent) is type(received) else ():
+        for field in declared.fields if sent.__class__ is type(received) else ():
             name = field.name
             yield f".{name}", getattr(sent, name, None), getattr(received, name, None), field.type
     elif isinstance(declared, inspect.TypedDictType):
@@ -209,7 +209,7 @@ def _items(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
 
 
 def _class(value: object) -> type[object]:
-    return type(value)
+    return value.__class__  # A read-only copy of a record reports the class of the real one.
 
 
 def _change(before: type[object], after: type[object]) -> str:

@@ -112,3 +112,25 @@ def test_copy_of_a_record_is_ordinary(harness, cls, take):
     job = take(harness.machine.jobs[1])
     job.state = "running"
     assert (type(job), job) == (cls, cls(state="running"))
+
+
+@dataclass
+class Other:
+    state: str = "queued"
+
+
+class OtherPacked(msgspec.Struct, tag=True):
+    pass
+
+
+def test_record_can_be_passed_as_a_member_of_a_union(harness, cls):
+    other = OtherPacked if cls is Packed else Other
+
+    class Echo(Machine, name="echo"):
+        @command
+        def echo(self, jobs: list[cls | other], ratio: float) -> list[cls | other]:
+            return jobs
+
+    # With a NaN, the codec compares each part with what would arrive.
+    call = Echo.echo([harness.machine.jobs[1]], float("nan"))
+    assert MachineHarness(Echo).execute(call) == [cls()]
