@@ -32,9 +32,11 @@ another location than last time. While the mark exists:
 
 Entries of earlier terms do not advance the progress either, but no leader commits by counting those.
 
-A join with both another state machine and another store counts as a new group, even with the same key. If the
-manifest of a stopped node is deleted, the next start writes it again. That start refuses an empty log only if
-the data directory has another store's watermark that shows entries.
+A join with both another state machine and another store counts as a new group, even with the same key. That
+group does not bootstrap unless the node also joins the old one (`logs_elsewhere`).
+
+If the manifest of a stopped node is deleted, the next start writes it again. That start refuses an empty log
+only if the data directory has another store's watermark that shows entries.
 
 `mosaik.storage.data_dir.obsolete_entries` says when the entry of a deleted log is removed.
 
@@ -220,17 +222,16 @@ class StoreCheck:
         for other in self._manifest.with_key(self._identity.key):
             if other.machine != found.machine and _is_same_replica(other, found):
                 self._manifest.remove(other)  # The log was rebound to another state machine.
-            elif not (
-                other.reset or any(found.progress) or same_location(other.url, self._location)
-            ):
-                # Not refused: groups with one key and different machines are independent.
-                _logger.warning(
-                    "group %s starts with an empty log in %s. This node has a log with the same key and "
-                    "another state machine in %s; to continue that log, see `mosaik log rebind`",
-                    short(self._identity.group),
-                    self._url,
-                    shown_location(other.url),
-                )
+
+    def logs_elsewhere(self) -> dict[bytes, str]:
+        """After `accept`, return the URL of each used log with this key in another store, by group id."""
+        if self._recorded is None:  # The store is volatile.
+            return {}
+        return {
+            bytes.fromhex(each.group): shown_location(each.url)
+            for each in self._manifest.with_key(self._identity.key)
+            if each.progress[1] and not (each.reset or same_location(each.url, self._location))
+        }
 
     def record_name(self, name: str) -> None:
         """Record the group's name in the data directory, after `accept`. A failure is only logged."""

@@ -122,6 +122,29 @@ async def test_changed_key_or_machine_is_refused_at_every_start_until_the_printe
     assert await add_once(members, directory, *changed) == 1
 
 
+async def test_changed_machine_in_a_changed_store_is_refused_until_the_printed_reset(
+    members, tmp_path
+):
+    await add_once(members, tmp_path)
+    moved = group_of(KEY, Second) | Settings(storage="sqlite")
+    for _ in range(2):
+        node = await members.add(NODE, directory=tmp_path)
+        error = await refusal(node.join(moved))
+        await node.stop()
+    assert await add_once(members, tmp_path) == 2
+    assert main([*printed(error, "reset"), "--yes"]) == 0
+    node = await members.add(NODE, directory=tmp_path)
+    assert await add(node.join(moved)) == 1
+
+
+async def test_group_of_the_same_key_starts_in_another_store_beside_a_served_one(members, tmp_path):
+    await add_once(members, tmp_path)
+    node = await members.add(NODE, directory=tmp_path)
+    beside = group_of(KEY, Second) | Settings(storage="sqlite")
+    async with node.join(beside) as new, node.join(group_of()) as old:
+        assert (await add(new), await add(old)) == (1, 2)
+
+
 @pytest.mark.slow
 async def test_printed_rebind_moves_only_the_named_log_to_the_refused_machine(
     members: Members, tmp_path: Path

@@ -241,7 +241,7 @@ def test_store_of_another_node_is_refused_and_not_offered_for_reset(
 @pytest.mark.slow
 def test_changed_machine_with_a_missing_store_is_refused(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
-    assert add(node, "sqlite", machine=OtherCounter()) == 1, "in another store it is independent"
+    assert add(node, "sqlite", machine=OtherCounter(), allow_unserved_logs=True) == 1
     assert add(node, "lmdb") == 2
     other = tmp_path / "other"
     add(other, "lmdb")
@@ -321,16 +321,6 @@ def test_one_key_with_two_machines_may_use_two_stores_without_a_path(node: Path)
 def test_options_of_an_unknown_server_backend_may_select_the_store() -> None:
     assert not same_location("redis://host/0?prefix=a", "redis://host/0?prefix=b")
     assert same_location("postgresql://host/db?timeout=1", "postgresql://host/db?timeout=2")
-
-
-def test_new_machine_with_a_new_store_warns_about_the_log_of_its_key(
-    node: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    add(node, "sqlite")
-    for _ in range(2):
-        add(node, "lmdb", machine=OtherCounter())
-    [warning] = [each for each in caplog.messages if "another state machine" in each]
-    assert "sqlite.db" in warning
 
 
 @pytest.mark.slow
