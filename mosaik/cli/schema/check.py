@@ -20,7 +20,7 @@ from mosaik.primitives.call_names import TASK_PREFIX, describe_call
 from mosaik.primitives.machine_spec import MachineSpec, Schema
 from mosaik.protocol.reports.operations import RecordedSchema
 from mosaik.replica.apply.kind import MachineKind
-from mosaik.replica.apply.versions.code import describe_forgotten_version
+from mosaik.state_machine.protocol.forgotten_version import describe_forgotten_version
 from mosaik.state_machine.protocol.schema_change import (
     SchemaChange,
     Verdict,

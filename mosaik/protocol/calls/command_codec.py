@@ -28,6 +28,7 @@ from mosaik.primitives.session_header import (
 )
 from mosaik.state_machine.protocol.calls import Command, preview
 from mosaik.state_machine.protocol.field_constraints import constraint_check
+from mosaik.state_machine.protocol.forgotten_version import with_version_check
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.state_machine.protocol.value_limit import MAX_VALUES, CheckedCall
@@ -75,7 +76,7 @@ class CommandCodec:
         self._is_bounded = has_bounded_depth(machine.command_type)
         #: The classes of commands that bound it, even if others do not.
         self._bounded = bounded_structs(machine.command_type)
-        self._check_fields = constraint_check(machine.command_type)
+        self._check_fields = with_version_check(machine, constraint_check(machine.command_type))
         self._admit = None if values is None else values.check
         #: The most bytes to check in one piece, unless a single command is larger. A client gets fewer than a
         #: member, because it may leave out fields so that few bytes stand for many values.

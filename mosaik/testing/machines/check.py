@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from mosaik.errors import ConfigError
-from mosaik.replica.apply.versions.code import describe_forgotten_version
+from mosaik.state_machine.protocol.forgotten_version import describe_forgotten_version
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
 M = TypeVar("M", bound=StateMachine[Any, Any, Any])

@@ -20,7 +20,6 @@ from mosaik.state_machine.protocol.schema_change import describe_refusals
 from mosaik.testing import check_machine
 from mosaik.testing.machines import hash_seeds, search
 from mosaik.testing.machines.steps import Step, StepTypes
-from tests.support.members import DISKLESS, Members
 from tests.testing import books
 from tests.testing.books import Clear, Depth, Place, Side
 from tests.testing.machines.reports import code_in, report_of
@@ -140,14 +139,10 @@ def test_machine_in_a_script_is_checked_if_the_call_is_guarded(
     assert message in done.stderr
 
 
-async def test_mark_above_the_version_fails_the_checks_and_warns_at_the_join(
-    members: Members, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_mark_above_the_version_fails_the_checks():
     remedy = "Set `version = 2`"
     with pytest.raises(ConfigError, match=remedy):
         check_machine(books.ForgetsVersion)
     kind = kind_of(books.ForgetsVersion())
     (change,) = compare_with_file(kind, describe_machine(kind))
     assert remedy in describe_refusals([change])
-    await members.start(DISKLESS, machine=books.ForgetsVersion)
-    assert remedy in caplog.text
