@@ -4,6 +4,7 @@ A bug consists of one or more changes to the library, which last for one test:
 
 * `returns`, `skips`, `replaces` and `wraps` attach to a whole function, method or property by name. Prefer
   them: they survive any change to that function's body.
+* `within` limits such changes to the calls that one function makes.
 * `edits` replaces a piece of source text within one function. It is for a single clause or statement that
   has no name of its own. It raises `LookupError` if the text no longer matches. Add one only in
   ``tests/consensus``.
@@ -119,6 +120,18 @@ def returns(target: Target, value: object) -> Replacement:
 def skips(target: Target) -> Replacement:
     """Make a function do nothing."""
     return returns(target, None)
+
+
+def within(target: Callable[..., Any], *changes: Change) -> Replacement:
+    """Make changes only while a synchronous function runs, so that other callers are not affected."""
+
+    def changed(*arguments: object, **options: object) -> object:
+        with pytest.MonkeyPatch.context() as patch:
+            for change in changes:
+                change.plant(patch)
+            return target(*arguments, **options)
+
+    return Replacement(target, changed)
 
 
 def edits(target: Target, right: str, wrong: str) -> Edit:

@@ -6,7 +6,7 @@ import pytest
 
 from mosaik.replica.requests.lanes import Lanes
 from mosaik.replica.requests.session import OwnSession
-from tests.planting import edits, replaces
+from tests.planting import replaces
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
@@ -23,7 +23,8 @@ def _floods_with(fault: str, mean_seconds: float) -> Scenario:
 @bug(Property.ACKNOWLEDGED, seeds=10, scenario=_floods_with("leadership transfer", 0.3))
 def returned_commands_lose_their_order(patch: pytest.MonkeyPatch) -> None:
     """The requests that the leader has returned are sent again last first."""
-    edits(Lanes.put_back, "(*requests, ", "(*reversed([*requests]), ").plant(patch)
+    put_back = Lanes.put_back
+    replaces(put_back, lambda lanes, requests: put_back(lanes, reversed([*requests]))).plant(patch)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=10, scenario=_floods_with("crash leader", 6.0))

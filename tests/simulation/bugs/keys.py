@@ -10,8 +10,8 @@ import pytest
 from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.replica.apply.replay.repeats import RepeatFilter
 from mosaik.replica.sessions.keys.table import FirstUse, KeysAhead, KeyTable
-from mosaik.replica.sessions.session_table import SessionTable
-from tests.planting import edits, returns
+from mosaik.replica.sessions.session_table import CachedResult, SessionTable, Skipped
+from tests.planting import replaces, returns
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
@@ -40,32 +40,43 @@ def key_expires_by_the_clock_of_the_replica(patch: pytest.MonkeyPatch) -> None:
 @key_bug(*_WRONG_DECISION)
 def key_lasts_until_its_page_is_freed(patch: pytest.MonkeyPatch) -> None:
     """A new command is skipped by the replicas that happen to hold its expired key."""
-    edits(KeyTable.find, "use.time_ms >= self._oldest(time_ms)", "True").plant(patch)
+    find = KeyTable.find
+    replaces(find, lambda table, hashes, _: find(table, hashes, 0)).plant(patch)
 
 
 @key_bug(*_WRONG_DECISION, machine=True, scenario=_MACHINE)
 def tip_finds_expired_keys(patch: pytest.MonkeyPatch) -> None:
     """The leader of a `Machine` does not run a command whose expired key is still in a page."""
-    edits(KeysAhead.find, "_applied.find(hashes, time_ms)", "_applied.find(hashes, 0)").plant(patch)
+    find = KeysAhead.find
+    replaces(find, lambda table, hashes, _: find(table, hashes, 0)).plant(patch)
 
 
 @key_bug(*_WRONG_DECISION, scenario=_MAP, seeds=10)
 def longer_period_revives_keys(patch: pytest.MonkeyPatch) -> None:
     """A change of the limits does not keep the expired keys expired."""
-    edits(KeyTable.change_limits, "self._floor = self._oldest(time_ms)", "pass").plant(patch)
+    change = KeyTable.change_limits
+    replaces(change, lambda table, limits, _: change(table, limits, 0)).plant(patch)
 
 
 @key_bug(*_WRONG_DECISION)
 def entry_without_arguments_is_a_first_use(patch: pytest.MonkeyPatch) -> None:
     """A repeat whose key has expired on the way uses the key again, and is acknowledged."""
-    wrong = "(self.record(header, index, time_ms, [None], {}) or CachedResult(index, None))"
-    edits(SessionTable.admit, "Skipped.NO_COMMAND", wrong).plant(patch)
+    admit = SessionTable.admit
+
+    def use_again(table, header, index, time_ms):
+        outcome = admit(table, header, index, time_ms)
+        if outcome is not Skipped.NO_COMMAND:
+            return outcome
+        table.record(header, index, time_ms, [None], {})
+        return CachedResult(index, None)
+
+    replaces(admit, use_again).plant(patch)
 
 
 @key_bug(Property.LOG_DECIDES_KEYS, scenario=_MAP)
 def purged_rejection_is_reported_as_applied(patch: pytest.MonkeyPatch) -> None:
     """A key does not record how its command has ended."""
-    edits(KeyTable.add, "stand_in_for(result)", "b''").plant(patch)
+    patch.setattr(f"{KeyTable.__module__}.stand_in_for", lambda _: b"")
 
 
 @key_bug(Property.PURGED_STAYS_ERASED, scenario=_MAP)
@@ -77,4 +88,4 @@ def leader_logs_the_arguments_of_a_repeat(patch: pytest.MonkeyPatch) -> None:
 @key_bug(Property.PURGED_STAYS_ERASED, machine=True, scenario=_MACHINE)
 def tip_logs_the_arguments_of_a_repeat(patch: pytest.MonkeyPatch) -> None:
     """The leader of a `Machine` logs the commands that it has not run as they came."""
-    edits(Tip.evaluate, "without_command(payload)", "payload").plant(patch)
+    patch.setattr(f"{Tip.__module__}.without_command", lambda payload: payload)

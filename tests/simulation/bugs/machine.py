@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import accumulate
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from mosaik.consensus import Consensus, Submit
+from mosaik.machines.machine.declarations.schedule import FireTimer, first_timer
 from mosaik.machines.machine.evaluation.draft import Draft
+from mosaik.machines.machine.evaluation.effects import CommandStatus, encode_effects
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.queries import _ForkedRows
-from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
@@ -25,11 +28,12 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.session_header import KEYED_PREFIX, count_without_session, stamp_of
 from mosaik.replica.apply.applier import Applier
 from mosaik.replica.apply.versions.activation import VersionGate
 from mosaik.replica.sessions.keys.table import KeyTable
 from mosaik.replica.sessions.session_table import SessionImage
-from tests.planting import edits, returns, skips
+from tests.planting import replaces, returns, skips, within, wraps
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug, short_machine_run
 
@@ -68,43 +72,60 @@ def effects_are_appended_in_a_later_turn(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.ACKNOWLEDGED, Property.COMMITTED_RUNS, seeds=3)
 def batch_is_accepted_with_its_first_part(patch: pytest.MonkeyPatch) -> None:
     """The leader promises indices to commands that it has yet to run, and then drops them."""
-    edits(
-        Evaluator._dequeue,
-        "min(len(batch.payloads), len(entries) - done)",
-        "len(batch.payloads)",
-    ).plant(patch)
+    dequeue = Evaluator._dequeue
+
+    def accept_whole_batches(evaluator, entries, position):
+        ends = accumulate(len(batch.payloads) for batch in evaluator._queue)
+        count = next(end for end in ends if end >= len(entries)) if entries else 0
+        return dequeue(evaluator, [b""] * count, position)._replace(payloads=entries)
+
+    replaces(dequeue, accept_whole_batches).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=5)
 def tip_is_built_before_the_log_is_applied(patch: pytest.MonkeyPatch) -> None:
     """Commands run on a state that lacks the last entries."""
-    edits(
-        Evaluator._evaluate,
-        "self._new_tip()",
-        "self._new_tip(); self._tip.index = position.index - 1",
-    ).plant(patch)
-    edits(
-        Evaluator._must_wait,
-        "return not _is_next(",
-        "return bool(self._upgrade or not applier.is_prepared) and not _is_next(",
-    ).plant(patch)
+    must_wait = Evaluator._must_wait
+
+    def build_at_once(evaluator, position):
+        applier = evaluator._applier
+        is_ready = applier.is_prepared and not applier.is_suspended and applier.mismatch is None
+        if is_ready and evaluator._queue and not evaluator._upgrade and not evaluator._has_served():
+            evaluator._proposed_bytes = applier.applied_bytes
+            evaluator._tip = evaluator._new_tip()
+            evaluator._tip.index = position.index - 1
+        return must_wait(evaluator, position)
+
+    replaces(must_wait, build_at_once).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=5, scenario=short_machine_run(faults={"leadership transfer": 0.3}))
 def tip_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
     """A node that is elected again continues from the end of its earlier term."""
-    edits(Evaluator.follow, "self.drop_tip()", "self._migration = self._waited_at = None").plant(
-        patch
-    )
-    edits(Evaluator._must_wait, "self._tip = None", "self._tip.index = position.index - 1").plant(
-        patch
-    )
+    follow, must_wait = Evaluator.follow, Evaluator._must_wait
+
+    def keep_tip(evaluator, view):
+        tip = evaluator._tip
+        follow(evaluator, view)
+        evaluator._tip = tip
+
+    def renumber_tip(evaluator, position):
+        if evaluator._tip is not None:
+            evaluator._tip.index = position.index - 1
+        return must_wait(evaluator, position)
+
+    replaces(follow, keep_tip).plant(patch)
+    replaces(must_wait, renumber_tip).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)
 def tip_forgets_pending_rows(patch: pytest.MonkeyPatch) -> None:
     """It is forked from the applied state again while some of its entries are in flight."""
-    edits(Tip._refork_if_due, "has_grown and applier.applied == self.index", "True").plant(patch)
+
+    def refork(tip):
+        tip._draft = tip._runner.fork()
+
+    replaces(Tip._refork_if_due, refork).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)
@@ -120,7 +141,20 @@ def tip_starts_without_sessions(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.ADMITTED_RUN, seeds=3)
 def revoked_caller_runs_outside_a_session(patch: pytest.MonkeyPatch) -> None:
     """Only the commands of sessions are compared with the revocations."""
-    edits(Tip._apply_next, "self._sessions.access.refusal(caller)", "None").plant(patch)
+    apply_next = Tip._apply_next
+
+    def ignore_revocations(executor, chunk, start, until):
+        sessions, payloads = executor._sessions, chunk.payloads[start:]
+        stamp, access = stamp_of(payloads[0]), sessions.access
+        if payloads[0].startswith(KEYED_PREFIX, len(stamp)) or not count_without_session(
+            payloads, stamp
+        ):
+            return apply_next(executor, chunk, start, until)
+        with patch.context() as meanwhile:
+            returns(type(access).refusal, None).plant(meanwhile)
+            return apply_next(executor, chunk, start, until)
+
+    replaces(apply_next, ignore_revocations).plant(patch)
 
 
 @machine_bug(Property.COMMITTED_RUNS, seeds=3)
@@ -164,13 +198,31 @@ def long_query_has_no_fork(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.ADMITTED_RUN, seeds=3)
 def timer_is_decided_on_the_applied_state(patch: pytest.MonkeyPatch) -> None:
     """The leader overlooks the entries in flight that have fired, cancelled or replaced a timer."""
-    edits(Runner.run, "first_timer(draft.rows)", "first_timer(self.rows)").plant(patch)
+    run = Runner.run
+
+    def run_applied_timer(runner, *arguments):
+        with patch.context() as meanwhile:
+            meanwhile.setattr(
+                f"{Runner.__module__}.first_timer", lambda _: first_timer(runner.rows)
+            )
+            return run(runner, *arguments)
+
+    replaces(run, run_applied_timer).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)
 def failed_timer_keeps_its_due_time(patch: pytest.MonkeyPatch) -> None:
     """Its postponement is discarded with the other effects of its command."""
-    edits(Runner.run, "failure, fired)", "failure)").plant(patch)
+    run = Runner.run
+
+    def discard_postponement(runner, draft, command, *arguments):
+        effects, encoded, error = run(runner, draft, command, *arguments)
+        if type(command) is FireTimer and error is not None:
+            effects = replace(effects, changes=[])
+            encoded = encode_effects(effects)
+        return Evaluated(effects, encoded, error)
+
+    replaces(run, discard_postponement).plant(patch)
 
 
 @machine_bug(Property.LIVENESS, Property.ADMITTED_RUN, seeds=10)
@@ -182,25 +234,29 @@ def failed_timer_is_dropped(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.TASK_RUN, seeds=3)
 def rejected_command_keeps_its_tasks(patch: pytest.MonkeyPatch) -> None:
     """Only its other effects are discarded."""
-    patch.setattr(f"{Runner.__module__}.lifecycle", lifecycle, raising=False)
-    edits(
-        Runner._evaluate,
-        "self._encode_result(copy, check)",
-        "self._encode_result(copy, check), lifecycle.requested_changes("
-        "transaction.access.rows, transaction.tasks, check, ends_task=False)",
-    ).plant(patch)
+    evaluate = Runner._evaluate
+
+    def keep_tasks(runner, transaction, *arguments):
+        effects, access = evaluate(runner, transaction, *arguments), transaction.access
+        if effects.status is CommandStatus.REJECTED:
+            effects.changes = lifecycle.requested_changes(
+                access.rows, transaction.tasks, access.check, ends_task=False
+            )
+        return effects
+
+    replaces(evaluate, keep_tasks).plant(patch)
 
 
 @machine_bug(Property.TASK_RESULT, seeds=3)
 def task_outlives_its_returned_command(patch: pytest.MonkeyPatch) -> None:
     """The entry that applies the command leaves the run, so the leader proposes it again."""
-    edits(FinishRun.apply, "lifecycle.finish(store, task, now_ms)", "pass").plant(patch)
+    within(FinishRun.apply, skips(lifecycle.finish)).plant(patch)
 
 
 @machine_bug(Property.TASK_RESULT, seeds=10)
 def failed_command_of_a_task_is_dropped(patch: pytest.MonkeyPatch) -> None:
     """A retry calls the function again."""
-    edits(lifecycle.keep_command, "task.has_returned", "True").plant(patch)
+    replaces(lifecycle.keep_command, lambda _store, task, _command: task).plant(patch)
 
 
 @machine_bug(Property.TASK_RESULT, seeds=20)
@@ -229,14 +285,31 @@ def index_misses_a_change_in_place(patch: pytest.MonkeyPatch) -> None:
 )
 def failure_uses_up_its_key(patch: pytest.MonkeyPatch) -> None:
     """A repeat gets the first failure, although every member could apply a new run."""
-    edits(Tip._apply_commands, 'self._key = b""', "pass").plant(patch)
-    edits(EffectsExecutor._apply_commands, 'self._key = b""', "pass").plant(patch)
+
+    def keeping_key(apply):
+        def keep(executor, *arguments):
+            key = executor._key
+            results = apply(executor, *arguments)
+            executor._key = key
+            return results
+
+        return keep
+
+    wraps(Tip._apply_commands, keeping_key).plant(patch)
+    wraps(EffectsExecutor._apply_commands, keeping_key).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)
 def event_revision_omits_pending_events(patch: pytest.MonkeyPatch) -> None:
     """A command sees the revision of the applied state."""
-    edits(Runner._begin, "draft.event_revision", "self.history.revision").plant(patch)
+    begin = Runner._begin
+
+    def begin_at_applied_revision(runner, draft, *arguments):
+        with patch.context() as meanwhile:
+            meanwhile.setattr(draft, "event_revision", runner.history.revision)
+            return begin(runner, draft, *arguments)
+
+    replaces(begin, begin_at_applied_revision).plant(patch)
 
 
 @machine_bug(Property.COMMITTED_RUNS, Property.TIP, seeds=3)
@@ -248,7 +321,13 @@ def command_writes_beyond_the_version(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.COMMITTED_RUNS, seeds=3)
 def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
     """Each part changes the applied rows at once."""
-    edits(Runner.stage, "self._visible_rows().fork()", "self.rows").plant(patch)
+    stage = Runner.stage
+
+    def stage_without_fork(runner, part):
+        runner._staged = runner.rows
+        stage(runner, part)
+
+    replaces(stage, stage_without_fork).plant(patch)
 
 
 @machine_bug(
@@ -259,7 +338,7 @@ def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
 )
 def unfinished_migration_is_kept(patch: pytest.MonkeyPatch) -> None:
     """The parts of a deposed leader appear together with those of the next one, or block a command."""
-    edits(StagedParts.discard, "self._runner.discard_staged()", "pass").plant(patch)
+    within(StagedParts.discard, skips(Runner.discard_staged)).plant(patch)
 
 
 @machine_bug(
@@ -277,8 +356,9 @@ def snapshot_is_taken_within_a_migration(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.MACHINES_EQUAL, seeds=5)
 def rows_are_not_forked_for_snapshot(patch: pytest.MonkeyPatch) -> None:
     """The thread that writes a `Machine`'s snapshot sees the effects of later commands."""
-    edits(
-        Rows.snapshot,
-        "self.fork()._drain()",
-        "(it for rows in [self] for it in rows.fork()._drain())",
-    ).plant(patch)
+    snapshot = Rows.snapshot
+
+    def fork_at_first_read(rows):
+        yield from snapshot(rows)
+
+    replaces(snapshot, fork_at_first_read).plant(patch)

@@ -23,7 +23,7 @@ from mosaik.replica.apply.versions.activation import Activation, VersionGate
 from mosaik.replica.apply.versions.rollout import Rollout
 from mosaik.replica.bonds.wire import MachineInfo
 from mosaik.replica.sessions.session_table import SessionImage
-from tests.planting import edits, returns, skips
+from tests.planting import Patches, replaces, returns, skips, within
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug, short_machine_run
 
@@ -77,33 +77,40 @@ def activation_ignores_a_differing_declaration(patch: pytest.MonkeyPatch) -> Non
 @bug(Property.ADMITTED_RUN, seeds=3, machine=True)
 def added_call_runs_before_its_record(patch: pytest.MonkeyPatch) -> None:
     """The leader runs every command and argument that its own code has."""
-    edits(CommandsInForce.admit, 'self.limit(call, "it needs")', "pass").plant(patch)
+    within(CommandsInForce.admit, skips(CommandsInForce.limit)).plant(patch)
 
 
 @bug(Property.RECORDED_DEFAULT, seeds=3, machine=True)
 def default_is_recorded_only_with_its_addition(patch: pytest.MonkeyPatch) -> None:
     """A command may store the leader's default by leaving it out, and the next leader has another."""
-    edits(RowsCode.amended, "not spec.is_of_machine", "True").plant(patch)
+    replaces(RowsCode.amended, lambda _, spec: spec).plant(patch)
 
 
 @bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)
 def attribute_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
     """An attribute without rows ignores the recorded default, so an edit changes its value."""
-    edits(DeclaredState.attributes_with, "self.attributes | replaced", "self.attributes").plant(
-        patch
-    )
+    replaces(DeclaredState.attributes_with, lambda state, _: dict(state.attributes)).plant(patch)
 
 
 @bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)
 def field_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
     """A row that lacks a field ignores the recorded default, so an edit changes its value."""
-    edits(Defaults.of_field, "if key in self.fields", "if False").plant(patch)
+    of_field = Defaults.of_field
+
+    def of_code(defaults, cls, field):
+        return of_field(defaults._replace(fields={}), cls, field)
+
+    replaces(of_field, of_code).plant(patch)
 
 
 @bug(Property.RECORDED_DEFAULT, seeds=10, machine=True, scenario=_ROLLOUTS)
 def used_default_is_replaced(patch: pytest.MonkeyPatch) -> None:
     """A leader ignores the marks, and replaces or drops a default on which rows depend."""
-    edits(RowsCode.amended, "usage_flags_in(self._runner.rows)", "frozenset()").plant(patch)
+
+    def hide_flags(meanwhile):
+        meanwhile.setattr(f"{RowsCode.__module__}.usage_flags_in", lambda _: frozenset())
+
+    within(RowsCode.amended, Patches(hide_flags)).plant(patch)
 
 
 @bug(Property.VERSION_IN_FORCE, seeds=20, machine=True, scenario=_REMOVALS)
@@ -115,4 +122,10 @@ def narrowing_ignores_the_rows(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.FITTING_CODE_RUNS, seeds=5, machine=True)
 def edited_default_is_refused(patch: pytest.MonkeyPatch) -> None:
     """A member stops if a default in its code differs from the recorded one."""
-    edits(default_edits._edit, "Verdict.FREE", "Verdict.NEEDS_MARK").plant(patch)
+    edit = default_edits._edit
+
+    def refuse(*arguments):
+        for change in edit(*arguments):
+            yield change._replace(verdict=default_edits.Verdict.NEEDS_MARK)
+
+    replaces(edit, refuse).plant(patch)

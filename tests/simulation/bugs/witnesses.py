@@ -10,7 +10,7 @@ import pytest
 
 from mosaik.primitives.testimony import Testimony
 from mosaik.protocol.calls.witness import WitnessPublisher, WitnessReader
-from tests.planting import edits, replaces
+from tests.planting import replaces
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
@@ -54,11 +54,11 @@ def term_is_published_after_the_vote(patch: pytest.MonkeyPatch) -> None:
 @witness_bug(seeds=20, scenario=_short_run(faults={"move": 3.0}))
 def file_of_dead_member_testifies(patch: pytest.MonkeyPatch) -> None:
     """A worker trusts any file that still has its name, although the member now runs on another host."""
-    read = WitnessReader.read
 
     def read_by_name(self: WitnessReader, cluster_id: bytes) -> bytes:
-        self._file = None  # pyright: ignore[reportPrivateUsage]
-        return read(self, cluster_id)
+        try:
+            return self._files.open(cluster_id.hex()).read()
+        except OSError:
+            return b""
 
-    edits(read, "file.is_locked()", "True").plant(patch)
-    replaces(read, read_by_name).plant(patch)
+    replaces(WitnessReader.read, read_by_name).plant(patch)

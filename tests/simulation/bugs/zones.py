@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mosaik.consensus.membership import reconfigure, zones
-from tests.planting import edits
+from tests.planting import replaces
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
@@ -26,10 +26,17 @@ _LATE_ZONE = Scenario(
 @bug(Property.LIVENESS, seeds=3, scenario=_LATE_ZONE)
 def move_removes_voter_of_wrong_zone(patch: pytest.MonkeyPatch) -> None:
     """The leader takes the only vote of a zone, so another zone keeps its majority."""
-    edits(zones.next_move, "return voters[-1]", "return voters[-2]").plant(patch)
+    next_move = zones.next_move
+
+    def remove_another(core, voters, learners):
+        if len(voters) > core.settings.max_voters:
+            return zones.ranked(core, voters)[-2]
+        return next_move(core, voters, learners)
+
+    replaces(next_move, remove_another).plant(patch)
 
 
 @bug(Property.LIVENESS, seeds=3, scenario=_LATE_ZONE)
 def absent_durable_learner_stays(patch: pytest.MonkeyPatch) -> None:
     """Only learners that keep their log in memory are removed."""
-    edits(reconfigure._is_gone, " or not core.is_bonded(learner.replica)", "").plant(patch)
+    replaces(reconfigure._is_gone, lambda _, learner: learner.volatile).plant(patch)

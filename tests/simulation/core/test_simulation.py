@@ -20,7 +20,7 @@ from mosaik.consensus.state.peers import Progress
 from tests.consensus.mutants import counts_old_terms, scenarios
 from tests.consensus.mutants.mutant import nothing
 from tests.consensus.rules.helpers import do, group
-from tests.planting import edits, skips
+from tests.planting import replaces, skips
 from tests.simulation.core import Property, Scenario, Simulation, Violation
 from tests.simulation.core.network import LinkQuality
 from tests.simulation.core.runner import (
@@ -203,11 +203,12 @@ def test_liveness_is_violated_if_majority_cannot_commit_alone(
 ) -> None:
     quiet = Scenario(expect=3, seconds=2.0, fault_every=0.0, heals_majority=True)
     assert Simulation(0, quiet).run().ledger.counts["majorities recovered"]
-    edits(
-        leader._quorum_index,
-        "index = committed_index(voters, indices)",
-        "index = min(indices.values())",
-    ).plant(monkeypatch)
+    quorum_index = leader._quorum_index
+
+    def wait_for_all(core):
+        return min(quorum_index(core), *leader.match_indices(core).values())
+
+    replaces(quorum_index, wait_for_all).plant(monkeypatch)
     Simulation(0, replace(quiet, heals_majority=False)).run()
     with pytest.raises(Violation, match="commits nothing without"):
         Simulation(0, quiet).run()

@@ -20,5 +20,5 @@ async def test_leased_reads_are_linearizable_while_their_member_is_cut_off(tmp_p
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_bug_matches_the_source(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_still_fits_the_code(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BUGS[name].plant(monkeypatch)

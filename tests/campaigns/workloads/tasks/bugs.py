@@ -6,18 +6,20 @@ from typing import Final
 
 import pytest
 
+from mosaik.machines.machine.evaluation.effects import CommandStatus
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.state_machine.protocol.error_site import ErrorSite
 from tests.campaigns.workloads.tasks import machine
-from tests.planting import Change, edits, replaces, returns
+from tests.planting import Change, replaces, returns
 
 #: The environment variable that names the bug.
 VARIABLE: Final = "PLANTED_TASK_BUG"
 _on_evaluated: Final = machine.on_evaluated
 _interrupt: Final = lifecycle.interrupt
 _finish: Final = lifecycle.finish
+_evaluate: Final = Runner._evaluate
 
 
 def _drop(store: TaskStore, task: TaskState, now_ms: int, **options: bool) -> None:
@@ -36,6 +38,13 @@ def _finish_unless_retried(
         _finish(store, task, now_ms, error, site)
 
 
+def _keep_changes(runner, transaction, *arguments):
+    effects = _evaluate(runner, transaction, *arguments)
+    if effects.status is CommandStatus.REJECTED:
+        effects.changes = transaction.changes()
+    return effects
+
+
 def _post_at_once(port: int, id: str) -> None:
     _on_evaluated(port, id)
     with suppress(ConnectionError):
@@ -44,11 +53,7 @@ def _post_at_once(port: int, id: str) -> None:
 
 BUGS: Final[dict[str, Change]] = {
     "new-leader-drops-runs": replaces(lifecycle.interrupt, _drop),
-    "rejection-keeps-tasks": edits(
-        Runner._evaluate,
-        "_encode_result(copy, check)",
-        "_encode_result(copy, check), transaction.changes()",
-    ),
+    "rejection-keeps-tasks": replaces(Runner._evaluate, _keep_changes),
     "call-precedes-commit": replaces(machine.on_evaluated, _post_at_once),
     "task-outlives-its-command": replaces(lifecycle.finish, _finish_unless_retried),
     "queue-does-not-block": returns(TaskStore.head_of, None),
