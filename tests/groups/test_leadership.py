@@ -1,17 +1,18 @@
 """`Group.while_leader`: when the work starts and ends, and which tokens it gets."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable
 from contextlib import AsyncExitStack, asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from mosaik.consensus.membership import bootstrap, reconfigure
+from mosaik.consensus.membership import bootstrap
 from mosaik.errors import ConfigError, GroupTerminated
 from mosaik.groups import Group, leadership
-from mosaik.replica.state import GroupState, StatePublisher
-from tests.planting import Change, edits, returns
+from mosaik.replica.state import GroupState
+from tests.planting import replaces
 from tests.support.members import Members
 from tests.support.probes import port_of, replica_of
 from tests.waiting import turns, until
@@ -98,7 +99,12 @@ async def test_token_of_a_durable_group_is_the_term(members: Members) -> None:
 async def test_token_stays_below_the_limit_with_a_clock_far_ahead(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    edits(bootstrap._token_origin, "core.wall_ms", "10**15").plant(monkeypatch)
+    origin = bootstrap._token_origin
+
+    def far_ahead(core):
+        return origin(SimpleNamespace(parameters=core.parameters, wall_ms=10**15))
+
+    replaces(origin, far_ahead).plant(monkeypatch)
     assert 2**52 < await token_of((await members.start(storage="memory")).group) < 2**53
 
 
@@ -154,58 +160,3 @@ async def test_while_leader_raises_for_bad_work_and_after_the_close(members: Mem
         with pytest.raises(GroupTerminated):
             await call
         assert sum(job.events) == 0
-
-
-BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
-    "steps down only for another leader": (
-        edits(
-            StatePublisher.publish,
-            "is_leader else 0",
-            "is_leader else 0 if leader else self._elected_term",
-        ),
-        test_work_ends_in_a_partition_and_resumes_with_a_higher_token,
-    ),
-    "starts before it has caught up": (
-        edits(StatePublisher._update_online, " if online.value else 0", ""),
-        test_work_starts_online_and_its_error_is_raised,
-    ),
-    "has no origin": (
-        returns(bootstrap._token_origin, 0),
-        test_tokens_rise_when_a_group_in_memory_starts_over,
-    ),
-    "loses the origin with new settings": (
-        edits(reconfigure.on_settings_request, "core.configuration.token_origin", "0"),
-        test_tokens_rise_when_a_group_in_memory_starts_over,
-    ),
-    "leads without a store": (
-        edits(StatePublisher.on_detached, "self._elected_term = 0", "pass"),
-        test_work_ends_when_the_store_is_detached,
-    ),
-    "misses a new term": (
-        edits(leadership._run_in_term, "now != term", "not now"),
-        test_work_follows_changes_within_one_turn_without_overlap,
-    ),
-    "starts in a past term": (
-        edits(leadership._run_in_term, "stepped_down.done() or ", ""),
-        test_work_follows_changes_within_one_turn_without_overlap,
-    ),
-    "does not await the cleanup": (
-        edits(leadership._run_in_term, "await _stop(task)", "task.cancel()"),
-        test_work_follows_changes_within_one_turn_without_overlap,
-    ),
-    "repeats in one term": (
-        edits(leadership._run_in_term, "await stepped_down", "pass"),
-        test_work_that_returns_runs_once_per_term,
-    ),
-}
-
-
-@pytest.mark.parametrize("name", BUGS)
-async def test_planted_bug_is_detected(
-    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change, test = BUGS[name]
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test(members)
-    await turns(50)

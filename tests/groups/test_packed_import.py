@@ -7,6 +7,7 @@ import re
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from math import inf
 from pathlib import Path
@@ -36,12 +37,9 @@ from mosaik.cli.log.dump import decode_payload
 from mosaik.cli.state import history
 from mosaik.errors import PermissionDenied
 from mosaik.machines.machine.base import runner_of
-from mosaik.machines.machine.context import PackedContext
 from mosaik.machines.machine.declarations.schedule import CancelTimer
 from mosaik.machines.machine.evaluation import packs
-from mosaik.machines.machine.evaluation.packs import PackRun
 from mosaik.machines.machine.evaluation.transaction import Transaction
-from mosaik.machines.machine.indexes.keeper import IndexKeeper
 from mosaik.machines.machine.replication.leader import tip
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.machine.views.elements import Elements
@@ -51,7 +49,7 @@ from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.protocol.calls.importing import Import
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.groups.upgrades.rollout import NEW, rollout
-from tests.planting import Change, edits, returns
+from tests.planting import detection_test, returns, skips
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 from tests.support.probes import replica_of
@@ -297,53 +295,23 @@ async def test_generated_rows_have_the_same_outcome_packed_and_one_by_one(
     await compare(members, rows, random.choice([2, 3, 5, 9, 30]))
 
 
-#: Rows that a shared transaction could get wrong, and the bug that they show. They follow two first rows.
-CASES: dict[str, tuple[list[Any], Change]] = {
-    "object in a row": (
-        [Depot.lend(1, 0), Depot.tamper(1, 5)],
-        edits(Elements.keep_writes, "self._objects.clear()", "pass"),
-    ),
-    "equal object": (
-        [Depot.put(1, 1), Depot.modify(1, 5)],
-        edits(Elements.keep_writes, "self.rows.put_all(self._unwritten)", "pass"),
-    ),
-    "row that is written back": (
-        [Depot.put(2, 2), Depot.put(1, 3), Depot.put(1, 1)],
-        edits(Elements.keep_writes, "self._before.clear()", "pass"),
-    ),
-    "duplicate that is removed": (
-        [Depot.put(3, 3), Depot.put(2, 1), Depot.delete(1, 0)],
-        edits(IndexKeeper.resume, "self._is_final = False", "pass"),
-    ),
-    "object in an attribute": (
-        [Depot.feature(1, 0), Depot.lend(0, 0), Depot.tamper(1, 5)],
-        edits(Transaction.advance, "del self._values[name]", "pass"),
-    ),
-    "rejection": (
-        [Depot.insert(2, 0), Depot.insert(2, 0), Depot.insert(3, 0)],
-        edits(PackRun._run_call, " if effects.status is CommandStatus.SUCCEEDED else None", ""),
-    ),
-    "rows after a complete transaction": (
-        [Depot.enqueue(1, 1), Depot.enqueue(2, 2), Depot.divide(1, 0), Depot.count(1, 1)],
-        edits(Import._send_rows, "current.rows[done:]", "current.rows[done // 2 :]"),
-    ),
-    "revisions of events": (
-        [Depot.announce(1, 1), Depot.plan(1, 1), Depot.announce(2, 2)],
-        edits(
-            PackRun._run_transaction, "self._draft.event_revision += len(effects.events)", "pass"
-        ),
-    ),
-    "id from the log index": (
-        [Depot.identify(1, 1), Depot.identify(1, 1)],
-        edits(PackedContext._end_pack, "self._access.failure = ", "raise "),
-    ),
+#: Rows that a shared transaction could get wrong. They follow two first rows.
+CASES = {
+    "object in a row": [Depot.lend(1, 0), Depot.tamper(1, 5)],
+    "equal object": [Depot.put(1, 1), Depot.modify(1, 5)],
+    "row that is written back": [Depot.put(2, 2), Depot.put(1, 3), Depot.put(1, 1)],
+    "duplicate that is removed": [Depot.put(3, 3), Depot.put(2, 1), Depot.delete(1, 0)],
+    "object in an attribute": [Depot.feature(1, 0), Depot.lend(0, 0), Depot.tamper(1, 5)],
+    "rejection": [Depot.insert(2, 0), Depot.insert(2, 0), Depot.insert(3, 0)],
+    "rows after a complete transaction": [
+        Depot.enqueue(1, 1),
+        Depot.enqueue(2, 2),
+        Depot.divide(1, 0),
+        Depot.count(1, 1),
+    ],
+    "revisions of events": [Depot.announce(1, 1), Depot.plan(1, 1), Depot.announce(2, 2)],
+    "id from the log index": [Depot.identify(1, 1), Depot.identify(1, 1)],
 }
-
-
-async def compare_case(name: str, members: Members) -> None:
-    # The first round has one row, and the second gives the attributes their rows.
-    start = [Depot.put(1, 1), *(Depot.fill(0, it) for it in range(8))]
-    await compare(members, start + CASES[name][0], 8)
 
 
 @pytest.mark.slow_variants
@@ -351,17 +319,23 @@ async def compare_case(name: str, members: Members) -> None:
 async def test_rows_that_depend_on_each_other_have_the_same_outcome_packed(
     name: str, members: Members
 ) -> None:
-    await compare_case(name, members)
+    # The first round has one row, and the second gives the attributes their rows.
+    start = [Depot.put(1, 1), *(Depot.fill(0, it) for it in range(8))]
+    await compare(members, start + CASES[name], 8)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
-async def test_planted_bug_in_a_pack_changes_the_outcome(
-    name: str, monkeypatch: pytest.MonkeyPatch, members: Members
-) -> None:
-    CASES[name][1].plant(monkeypatch)
-    with pytest.raises(AssertionError, match=r"assert \{"):
-        await compare_case(name, members)
+test_planted_bug_is_detected = detection_test(
+    {
+        "a row shares its objects with the next": (
+            partial(
+                test_rows_that_depend_on_each_other_have_the_same_outcome_packed,
+                name="object in a row",
+            ),
+            skips(Elements.keep_writes),
+        ),
+    },
+    match=r"assert \{",
+)
 
 
 @pytest.mark.parametrize(

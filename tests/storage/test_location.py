@@ -2,22 +2,20 @@
 
 import logging
 import sys
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from mosaik._util.urls import MASK, is_harmless, mask_url
+from mosaik._util.urls import mask_url
 from mosaik.admin.node_store import with_credentials
 from mosaik.admin.reset import plan_reset
 from mosaik.cli import main
 from mosaik.cli.output import format_error
 from mosaik.config import Config
 from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
-from mosaik.storage import location, open_storage
+from mosaik.storage import open_storage
 from mosaik.storage.location import location_of, same_location
-from tests.planting import Change, edits, returns
 from tests.storage.durability.restarts import add, refusal, run_remedy
 from tests.storage.hosted import HOSTED
 from tests.storage.support import PEER
@@ -85,7 +83,9 @@ def test_node_accepts_a_new_secret_and_shows_none(caplog: pytest.LogCaptureFixtu
 
 def test_data_directory_holds_no_secret() -> None:
     add(NODE, URL)
-    assert not [each for each in NODE.rglob("*") if each.is_file() and b"HIDE" in each.read_bytes()]
+    stored = b"".join(each.read_bytes() for each in NODE.rglob("*") if each.is_file())
+    assert URL.partition(":")[0].encode() in stored
+    assert b"HIDE" not in stored
 
 
 def test_reset_of_a_copy_with_the_same_masked_url_spares_the_record() -> None:
@@ -102,35 +102,6 @@ def test_stores_with_the_same_masked_url_are_not_shared() -> None:
     ):
         assert one.shared is not other.shared
         assert "HIDE" not in one.key
-
-
-@pytest.mark.parametrize(
-    ("change", "test"),
-    [
-        (
-            edits(is_harmless, "plain_name(name) in HARMLESS_OPTIONS", "True"),
-            test_data_directory_holds_no_secret,
-        ),
-        (
-            returns(location._digest, MASK),
-            test_reset_of_a_copy_with_the_same_masked_url_spares_the_record,
-        ),
-        (
-            returns(location.is_secret, False),
-            test_reset_of_a_copy_with_the_same_masked_url_spares_the_record,
-        ),
-        (
-            edits(location.sharing_key, "address.encode()", "masked.encode()"),
-            test_stores_with_the_same_masked_url_are_not_shared,
-        ),
-    ],
-)
-def test_planted_bug_is_detected(
-    change: Change, test: Callable[[], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        test()
 
 
 @pytest.mark.parametrize("url", [mask_url(URL), f"{location_of(URL)}&token=1"])

@@ -51,7 +51,7 @@ from tests.golden.converted.machines import (
     expected_notes,
     key_of,
 )
-from tests.planting import edits
+from tests.planting import replaces
 from tests.support.members import AnyGroup, AnyMachine, Member, Members, Settings
 
 #: A plain machine gets a zoned time as its instant, in both releases.
@@ -259,8 +259,11 @@ async def test_query_waits_while_a_large_index_is_built_again(
         on_query_failed(deferrals, query, *arguments)
 
     monkeypatch.setattr(Deferrals, "on_query_failed", note)
-    edits(planning.index_sweeps, "needs_slices(rows, source)", "True").plant(monkeypatch)
-    edits(planning.start_sweeps, "now_ms + 1,", "now_ms + 1000,").plant(monkeypatch)
+    monkeypatch.setattr(planning, "needs_slices", lambda *_: True)
+    start = planning.start_sweeps
+    replaces(start, lambda rows, sweeps, now_ms: start(rows, sweeps, now_ms + 999)).plant(
+        monkeypatch
+    )
     async with restored_node(members, are_timers_due=False) as member:
         shop = await member.start(group_named("shop", Shop(), THREE))
         assert {*range(ACKNOWLEDGED)} <= (await shop.query(Shop.indexed())).keys()

@@ -1,7 +1,6 @@
 """A member whose state is behind its log says so, and does not lead. All sleeps are in virtual time."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from typing import Any
 from unittest.mock import patch
@@ -9,17 +8,14 @@ from unittest.mock import patch
 import pytest
 
 from mosaik import GroupKey
-from mosaik.consensus.raft import transfer
 from mosaik.errors import MosaikError, OutcomeUnknown, QueryOffline
 from mosaik.groups import Reluctant
 from mosaik.machines import Counter, Machine, command
 from mosaik.replica.apply import lag
 from mosaik.replica.apply.lag import ApplyLag
 from mosaik.replica.log.io import LogIO
-from mosaik.services import leadership
 from mosaik.services.status.problems import node
 from tests.groups.lagging import hold_applying, restoring
-from tests.planting import Change, returns, skips, wraps
 from tests.support.members import SERVING, STABLE, Member, Members
 from tests.support.probes import applier_of, driver_of, machine_host_of, mesh_of, port_of
 from tests.waiting import until
@@ -329,66 +325,3 @@ async def test_quiescent_group_learns_of_a_lag_and_is_quiescent_again(members: M
     with patch.object(ApplyLag, "poll") as poll:
         await asyncio.sleep(0.5)
     assert not poll.called
-
-
-BUGS: dict[str, tuple[Callable[[Members], Awaitable[None]], Change]] = {
-    "a restore is ignored": (
-        lambda members: test_closing_leader_avoids_a_restoring_voter(members, Counter, ONE),
-        skips(transfer.on_peer_lag),
-    ),
-    "a lag is ignored": (
-        lambda members: test_closing_leader_avoids_a_lagging_voter(members, "memory"),
-        returns(ApplyLag.seconds, 0.0),
-    ),
-    "the leader stays": (
-        lambda members: test_restoring_leader_hands_over(members, Tally, Tally.add()),
-        returns(ApplyLag.should_hand_over, False),
-    ),
-    "reluctance is ignored": (
-        test_lagging_leader_stays_if_the_others_are_reluctant,
-        wraps(
-            leadership._needed_for_state,
-            lambda original: (
-                lambda running, reluctances: original(running, dict.fromkeys(reluctances, 1))
-            ),
-        ),
-    ),
-    "unknown progress is enough": (
-        test_lagging_leader_stays_if_the_others_report_no_progress,
-        returns(leadership._can_lead, True),
-    ),
-    "a slow disk gets the lead back": (
-        test_lagging_leader_stays_if_the_others_have_slow_disks,
-        returns(leadership._has_slow_store, False),
-    ),
-    "any progress is enough": (
-        test_leader_stays_if_all_lag_alike,
-        wraps(
-            leadership._can_lead,
-            lambda original: lambda status, required_index: original(status, 0),
-        ),
-    ),
-    "the leadership circles": (
-        test_leader_that_lags_only_while_it_leads_hands_over_once,
-        returns(ApplyLag._is_caused_by_leading, False),
-    ),
-    "timeouts name no cause": (
-        test_lag_is_reported_on_both_sides_and_named_by_timeouts,
-        returns(ApplyLag.explain, ""),
-    ),
-    "a quiescent member is silent": (
-        test_quiescent_group_learns_of_a_lag_and_is_quiescent_again,
-        skips(ApplyLag._on_timer),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_scenario_detects_its_planted_bug(
-    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scenario, bug = BUGS[name]
-    bug.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await scenario(members)

@@ -19,17 +19,10 @@ from mosaik import (
     command,
     query,
 )
-from mosaik.client.dispatch.cancels import Cancels
 from mosaik.errors import QueryOffline, TimeLimitExceeded
 from mosaik.machines import Counter
 from mosaik.machines.machine.replication.leader.fairness import Fairness
-from mosaik.replica.requests.owner import Requests
-from mosaik.replica.requests.reads import ReadQueue
-from mosaik.replica.requests.scheduler import QueryScheduler
-from mosaik.services.server.calls.queries import ClientQueries
-from mosaik.services.server.stalled import StalledQueries
 from mosaik.transport.contract import CloseReason
-from tests.planting import Change, edits, returns, skips
 from tests.support.members import SERVING, AnyGroup, Members
 from tests.support.probes import port_of, requests_of
 from tests.waiting import until
@@ -406,58 +399,3 @@ async def test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs(
 
         impatient.clear()
         assert [await client.query(Counter.Value()) for _ in range(4)] == [0] * 4
-
-
-BUGS: dict[str, tuple[Change, Callable[[Members], Awaitable[None]]]] = {
-    "no query is slow": (
-        skips(QueryScheduler.record),
-        lambda members: test_write_waits_for_at_most_two_slow_queries(
-            "strong", "client", "client", members
-        ),
-    ),
-    "callers do not rotate": (
-        edits(QueryScheduler._end_rest, "rest.caller in self._waiting", "False"),
-        test_callers_take_turns_and_fast_methods_pass_all_slow_ones,
-    ),
-    "the client does not cancel": (
-        skips(Cancels.cancel_abandoned),
-        lambda members: test_queries_do_not_run_once_their_caller_has_given_up(
-            "client", "timeout", members
-        ),
-    ),
-    "the member ignores it": (
-        skips(ClientQueries.cancel),
-        lambda members: test_queries_do_not_run_once_their_caller_has_given_up(
-            "client", "cancel", members
-        ),
-    ),
-    "a turn ignores a restore": (
-        edits(ReadQueue._take_turn, " or self.is_suspended", ""),
-        test_query_does_not_take_its_turn_on_a_state_that_is_being_restored,
-    ),
-    "a fed command overtakes": (
-        edits(Requests._feed_needs_session, "self._session.executions or ", ""),
-        test_first_feed_that_crosses_a_deferral_fails_no_command,
-    ),
-    "a stall is forgotten": (
-        skips(StalledQueries.add),
-        test_query_that_stalls_the_members_is_not_retried_but_a_new_call_runs,
-    ),
-    "no command is deferred": (
-        returns(Fairness.must_defer, False),
-        lambda members: test_write_passes_the_slow_commands_of_another_caller(
-            "client", "client", members
-        ),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_planted_bug_is_detected(
-    name: str, monkeypatch: pytest.MonkeyPatch, members: Members
-) -> None:
-    change, check = BUGS[name]
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await check(members)

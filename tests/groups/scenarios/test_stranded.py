@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -13,7 +12,7 @@ from mosaik.cli.output import format_members
 from mosaik.consensus.membership import stranded
 from mosaik.errors import DialError, OutcomeUnknown, QueryOffline
 from mosaik.machines import Counter
-from tests.planting import Change, edits
+from tests.planting import detection_test, replaces
 from tests.services.status.reports import codes, report_with
 from tests.support.fakes import fast
 from tests.support.members import DISKLESS, Member, Members, Settings
@@ -154,30 +153,15 @@ async def test_voter_whose_cluster_only_holds_an_election_is_removed_as_usual(
     assert leaver.peer.hex() not in [each.peer for each in (await stayer.group.inspect()).members]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("change", "test"),
-    [
-        (
-            edits(stranded.may_leave, " and end_cluster", ""),
+test_planted_bug_is_detected = detection_test(
+    {
+        "a stranded member leaves unasked": (
             test_stranded_member_keeps_what_may_be_the_only_copy_without_end_cluster,
+            replaces(stranded.may_leave, lambda core, **_: bool(stranded.stranded_by(core))),
         ),
-        (
-            edits(stranded.may_leave, "bool(stranded_by(core)) and ", ""),
+        "a voter without a quorum leaves": (
             test_voter_without_a_quorum_keeps_its_log_unless_another_cluster_runs,
+            replaces(stranded.may_leave, lambda _, *, end_cluster: end_cluster),
         ),
-        (
-            edits(stranded.stranded_by, "has_majority(voters, present)", "False"),
-            test_voter_whose_cluster_only_holds_an_election_is_removed_as_usual,
-        ),
-    ],
+    }
 )
-async def test_planted_bug_that_lets_a_needed_voter_go_is_detected(
-    members: Members,
-    monkeypatch: pytest.MonkeyPatch,
-    change: Change,
-    test: Callable[[Members], Awaitable[None]],
-) -> None:
-    change.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        await test(members)

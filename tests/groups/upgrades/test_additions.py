@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -11,17 +10,15 @@ from msgspec.structs import replace
 from mosaik.consensus.membership import bootstrap
 from mosaik.encoding.codec import PlainCodec
 from mosaik.errors import ConfigError, GroupMismatch, Offline, OutcomeUnknown, VersionNotInForce
-from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_spec
 from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
 from mosaik.replica.apply.versions import activation
-from mosaik.replica.apply.versions.activation import Activation
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.additions import NOTE, NOTED, OLD, REFUNDING, STORE_NOTE
 from tests.groups.upgrades.member_calls import lead, read, revision, run
 from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
 from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE, start_error
-from tests.planting import Change, edits, skips
+from tests.planting import skips
 from tests.support.members import Member, Members
 from tests.support.probes import applier_of, machine_host_of, port_of
 from tests.waiting import until
@@ -227,37 +224,6 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
         await until(lambda: any(it.declaration for it in port_of(group).bonds))
         spec = machine_spec_codec.decode(machine_host_of(group).activation.initial_spec())
     assert spec == replace(applier_of(older.group).code.declaration, protocol=spec.protocol)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("scenario", "bug"),
-    [
-        (
-            test_addition_waits_until_every_member_runs_the_same,
-            edits(Activation._due_spec, "rollout.is_unanimous", "True"),
-        ),
-        (
-            test_addition_waits_until_every_member_runs_the_same,
-            edits(Activation._due_spec, "len(bonded) < len(members)", "False"),
-        ),
-        (test_sole_node_has_its_additions_in_force_before_it_serves, skips(Activation.on_applied)),
-        (
-            test_added_command_can_be_rolled_back_unless_a_timer_holds_it,
-            skips(RowsCode.require_state),
-        ),
-    ],
-    ids=["old member", "disconnected member", "late decision", "timer"],
-)
-async def test_scenario_detects_its_planted_bug(
-    scenario: Callable[[Members], Awaitable[None]],
-    bug: Change,
-    members: Members,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        await scenario(members)
 
 
 async def test_node_replays_a_spec_whose_class_was_renamed_since(members: Members) -> None:

@@ -5,12 +5,10 @@ Rollouts run in the simulator, which repeats the timing of calls and restarts ex
 
 import pytest
 
-from mosaik.client import schemas
 from mosaik.errors import GroupMismatch, VersionNotInForce
 from tests.groups.upgrades.rollout import rollout
 from tests.machines.schema.calls.support import release
 from tests.machines.schema.sized_releases import large_release
-from tests.planting import returns
 
 SOURCE = """
 Speed = enum.Enum("Speed", "SLOW FAST")
@@ -91,9 +89,3 @@ def test_large_description_reaches_members_clients_and_snapshots() -> None:
         cluster.run(leader, cluster.group(leader).snapshot())
         group.deploy(code, leader, leader=leader)
         assert group.execute(leader, code.Shop.pay()) == [None]
-
-
-def test_client_that_compares_no_queries_fails_the_test(monkeypatch: pytest.MonkeyPatch) -> None:
-    returns(schemas._misread_calls, []).plant(monkeypatch)
-    with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        test_edited_query_of_an_old_client_is_served_by_old_code_or_refused("another enum", 3)

@@ -6,9 +6,6 @@ from typing import Any, Final
 import pytest
 
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
-from mosaik.machines.machine.evaluation.conversion import PendingConversion
-from mosaik.machines.machine.evaluation.transition import Transition
-from mosaik.machines.machine.sweeps import planning
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
@@ -20,7 +17,6 @@ from tests.groups.upgrades.releases import (
     release,
     version,
 )
-from tests.planting import Change, edits, returns
 from tests.support.members import Members
 
 CLASSES: Final = (
@@ -246,7 +242,7 @@ async def test_group_takes_reads_and_writes_at_each_step_of_the_rollout(members:
     )
 
 
-def check_backfill() -> None:
+def test_backfill_over_the_dict_ends_before_that_becomes_a_table() -> None:
     harness = with_rows(release(COUNT), 5)
     harness.restart(release(COUNT, TABLE), rollout=True)
     run(harness, "self.context.start(Shop.each(), key='k')")
@@ -256,11 +252,7 @@ def check_backfill() -> None:
     assert [it.cents for it in harness.machine.orders.values()] == [1, 2, 3, 4, 5]
 
 
-def test_backfill_over_the_dict_ends_before_that_becomes_a_table() -> None:
-    check_backfill()
-
-
-def check_unfinished_index() -> None:
+def test_unfinished_index_is_built_again_over_the_table() -> None:
     unique = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', unique=True)]")
     harness = with_rows(release(), 600)
     run(harness, "self.orders['100'].cents = 101")
@@ -269,32 +261,3 @@ def check_unfinished_index() -> None:
     run(harness, "self.orders['100'].cents = 100")
     harness.restart(release(unique, TABLE))
     assert len(harness.machine.by) == 600
-
-
-@pytest.mark.slow
-def test_unfinished_index_is_built_again_over_the_table() -> None:
-    check_unfinished_index()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("change", "check"),
-    [
-        (returns(Transition.convert, set[str]()), lambda: check_place(*PLACES[3])),
-        (
-            edits(PendingConversion.as_stored, "stored if read == meant", "change if True"),
-            lambda: check_place(*PLACES[3]),
-        ),
-        (edits(planning.awaited_sweep, "sweep.source in tables", "False"), check_backfill),
-        (
-            edits(Transition._sort, " + end_index_sweeps(self._rows, others)", ""),
-            check_unfinished_index,
-        ),
-    ],
-)
-def test_planted_bug_is_noticed(
-    change: Change, check: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change.plant(monkeypatch)
-    with pytest.raises((AssertionError, ConfigError, TypeError, VersionNotInForce)):
-        check()

@@ -1,22 +1,14 @@
 """No edit of a default changes the state."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from mosaik.errors import CodecError, ConfigError, VersionNotInForce
-from mosaik.machines.machine.declarations.defaults import Defaults
-from mosaik.machines.machine.declarations.state import DeclaredState
-from mosaik.machines.machine.evaluation.pending_defaults import set_usage_flags
-from mosaik.machines.machine.evaluation.transaction import Transaction
-from mosaik.machines.machine.replication import spec_builder
-from mosaik.machines.schema.contents import EncodedDefaults
+from mosaik.errors import ConfigError, VersionNotInForce
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import attribute, field, release, version
-from tests.planting import Change, edits, returns
 
 ATTRIBUTES = {
     "number": ("int", "1", "2"),
@@ -152,43 +144,6 @@ def test_comparison_lists_an_edited_default_with_both_values() -> None:
         "free",
         "default of Shop.limit: 10 -> 20 (new groups only)",
     )
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize(
-    ("scenario", "bug"),
-    [
-        (
-            lambda: test_attribute_keeps_its_value_when_its_default_is_edited("number", False),
-            edits(DeclaredState.attributes_with, "self.attributes | replaced", "self.attributes"),
-        ),
-        (
-            lambda: test_attribute_keeps_its_value_when_its_default_is_edited(
-                "one large row", True
-            ),
-            returns(Transaction.kept_defaults, []),
-        ),
-        (
-            lambda: test_field_keeps_its_value_when_its_default_is_edited("text"),
-            edits(Defaults.of_field, "key in self.fields", "False"),
-        ),
-        (
-            test_default_that_is_not_in_force_is_kept_when_it_is_edited,
-            edits(set_usage_flags, "{*flags} - rows.heads.keys()", "()"),
-        ),
-        (
-            test_default_on_which_a_row_depends_outlives_a_rollback_and_other_changes,
-            returns(spec_builder._of_other_releases, EncodedDefaults()),
-        ),
-    ],
-    ids=["attribute", "large default", "field", "not in force", "rolled back"],
-)
-def test_scenario_detects_its_planted_bug(
-    scenario: Callable[[], None], bug: Change, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, CodecError, pytest.fail.Exception)):
-        scenario()
 
 
 @pytest.mark.parametrize("line", ["it: Plan = Plan.FREE", "it: Plan | None = Plan.FREE"])

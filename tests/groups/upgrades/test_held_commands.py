@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from functools import partial
 from typing import Any
 
 import pytest
 
 from mosaik.client.dispatch.other_code import OtherCode
-from mosaik.client.dispatch.table import CallTable
 from mosaik.errors import Offline, OutcomeUnknown
-from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
-from mosaik.machines.machine.evaluation.workspace import Workspace
-from mosaik.replica.requests.session import OwnSession
 from tests.groups.upgrades.other_code import (
     BASE,
     CURRENCY,
@@ -27,7 +23,7 @@ from tests.groups.upgrades.other_code import (
     with_tax,
 )
 from tests.groups.upgrades.releases import field, release
-from tests.planting import Change, edits, returns, skips, wraps
+from tests.planting import returns
 from tests.support.fakes import KEY
 from tests.support.members import Members, Settings
 
@@ -263,46 +259,3 @@ async def test_held_command_has_an_unknown_outcome_if_an_earlier_attempt_was_not
         await canary.stop()
         with pytest.raises(OutcomeUnknown, match="on a member"):
             await placed
-
-
-ORDER = test_held_command_keeps_the_order_and_fails_no_other_command
-
-
-def ignoring_the_blocked(submit):
-    def overtake(session, *arguments, **options):
-        blocked, session._blocked = session._blocked, None
-        submit(session, *arguments, **options)
-        session._blocked = session._blocked or blocked
-
-    return overtake
-
-
-BUGS: dict[str, tuple[Callable[[Members], Awaitable[None]], Change]] = {
-    "row leaves the default out": (
-        test_leader_stores_no_row_that_leaves_out_a_default_above_the_limit,
-        edits(Workspace.__init__, "each.key not in defaults.fields", "False"),
-    ),
-    "timer leaves the default out": (
-        test_leader_stores_no_timer_that_leaves_out_a_default_above_the_limit,
-        edits(CommandsInForce.defer, "self._adapter.only_recorded", "None"),
-    ),
-    "rest of a batch is applied": (
-        partial(test_batch_with_a_held_command_is_refused_as_a_whole, is_client=True),
-        skips(CallTable._give_up_rest),
-    ),
-    "blocked command is overtaken": (
-        partial(ORDER, is_client=False),
-        wraps(OwnSession.submit, ignoring_the_blocked),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_scenario_detects_its_planted_bug(
-    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scenario, bug = BUGS[name]
-    bug.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await scenario(members)

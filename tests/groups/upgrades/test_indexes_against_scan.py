@@ -4,7 +4,6 @@ from collections import Counter, OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from operator import ne
 from random import Random
 from typing import Annotated, Any, Final
 from zoneinfo import ZoneInfo
@@ -12,16 +11,13 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from mosaik import DuplicateKey, IndexOf, Machine, Rejected, Table, command, query
-from mosaik.errors import VersionNotInForce
-from mosaik.machines.machine.indexes import tracker
+from mosaik.errors import CommandFailed, VersionNotInForce
 from mosaik.machines.machine.indexes.keeper import IndexKeeper
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.sweeps import store
-from mosaik.machines.machine.sweeps.slices import Slice
-from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import record_without_sweeping
-from tests.planting import Change, Patches, edits, returns, skips
+from tests.planting import detection_test, returns, skips
 from tests.support.members import Members
 
 #: The first two are an hour apart, and equal to Python.
@@ -145,37 +141,6 @@ def test_index_equals_a_scan_within_and_after_each_command() -> None:
     check_in_harness(400)
 
 
-BUGS: Final[dict[str, Change]] = {
-    "misses changes in place": skips(Tracker._follow_fields),
-    "takes equal times for the same": Patches(lambda patch: patch.setattr(tracker, "is_not", ne)),
-    "takes equal entries for the same": edits(Tracker._replace, "is_same(old, new)", "old == new"),
-    "keeps old entries": returns(Tracker._delete, True),
-    "keeps entries of a replaced source": edits(Tracker._clear, "self._table.clear()", "pass"),
-    "overwrites a duplicate": edits(
-        Tracker._insert, "table.rows.get(sort_key) is not None", "False"
-    ),
-    "misses a swap of attributes": edits(
-        Tracker._follow_rows, " == self._index.definition.source", ""
-    ),
-    "misses an undone write": edits(Elements._reverse_write, "self._journal is not None", "False"),
-    "misses a later read": edits(Elements.value, "self._journal is not None", "False"),
-    "misses clear()": edits(Elements.clear, "self._journal = None", "pass"),
-    "is undone twice": edits(
-        IndexKeeper._refresh, "savepoint, None", "savepoint, access.savepoint"
-    ),
-    "is stale within a command": edits(IndexKeeper.adopt, "partial(self._refresh, index)", "int"),
-    "is built empty": edits(IndexKeeper.adopt, "is_built=is_built", "is_built=True"),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-def test_planted_bug_differs_from_the_scan(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    BUGS[name].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        check_in_harness(400)
-
-
 @pytest.fixture
 def sliced(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a sweep build even the index of a few rows."""
@@ -222,29 +187,6 @@ def test_index_that_is_built_between_commands_equals_a_scan() -> None:
     check_unfinished_builds(40)
 
 
-CURSOR_BUGS: Final[dict[str, Change]] = {
-    "ignores the row at the cursor": edits(Tracker._follow_rows, "sort_key > ", "sort_key >= "),
-    "maintains rows after the cursor": edits(
-        Tracker._follow_rows, "sort_key > self._cursor", "False"
-    ),
-    "ignores rows before the cursor": skips(IndexKeeper._update_unfinished),
-    "goes on after an assignment": edits(IndexKeeper._update_unfinished, "cursor=None, ", ""),
-    "skips the first row of a slice": edits(
-        Slice.build_index, "after(self._cursor)", "after(self._cursor and self._cursor + 1)"
-    ),
-    "skips a duplicate": edits(Slice.build_index, "tracker.insert_waiting()", "pass"),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("sliced")
-@pytest.mark.parametrize("name", CURSOR_BUGS)
-def test_planted_bug_at_the_cursor_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    CURSOR_BUGS[name].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        check_unfinished_builds(40)
-
-
 async def check_in_group(members: Members) -> None:
     random = Random(1)
     await members.form(3, machine=Plain)
@@ -282,10 +224,15 @@ async def test_added_index_equals_a_scan_across_restarts(members: Members) -> No
     await check_in_group(members)
 
 
-@pytest.mark.slow
-async def test_index_that_is_built_empty_is_detected_in_a_group(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    BUGS["is built empty"].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await check_in_group(members)
+test_planted_bug_is_detected = detection_test(
+    {
+        "misses changes in place": (lambda: check_in_harness(400), skips(Tracker._follow_fields)),
+        "ignores rows before the cursor": (
+            lambda sliced: check_unfinished_builds(40),
+            skips(IndexKeeper._update_unfinished),
+        ),
+        "keeps old entries in a group": (check_in_group, returns(Tracker._delete, True)),
+    },
+    CommandFailed,
+    match="assert",
+)

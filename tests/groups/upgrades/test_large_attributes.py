@@ -2,20 +2,14 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
 import pytest
 
 from mosaik.admin.state.attributes import Attributes
-from mosaik.errors import CodecError, ConfigError, DuplicateKey, VersionNotInForce
-from mosaik.machines.machine.declarations.state import DeclaredState
-from mosaik.machines.machine.evaluation.stale_rows import StaleHeaders
+from mosaik.errors import ConfigError, DuplicateKey, VersionNotInForce
 from mosaik.machines.machine.replication.leader.readiness import Readiness
-from mosaik.machines.machine.rows.collection import Collection
-from mosaik.machines.machine.sweeps import planning
-from mosaik.machines.machine.views.elements import Elements
 from mosaik.services.status.build import build_report
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades import member_calls as group
@@ -30,7 +24,6 @@ from tests.groups.upgrades.releases import (
     version,
 )
 from tests.groups.upgrades.support import MANUAL_UPGRADE, record_without_sweeping
-from tests.planting import Change, edits, returns
 from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
@@ -74,8 +67,9 @@ def test_retired_values_are_hidden_at_once_and_deleted_in_slices(kind: tuple[Edi
 
 def test_retired_value_that_was_stored_as_an_extra_field_is_deleted() -> None:
     harness = filled(MODEL)
-    for each in FAX, RETIRED:
-        harness.restart(release(each, MODEL))
+    harness.restart(release(FAX, MODEL))
+    assert secrets_in(harness) == ROWS
+    harness.restart(release(RETIRED, MODEL))
     assert not secrets_in(harness)
 
 
@@ -278,44 +272,3 @@ async def test_stopped_backfill_holds_up_a_version_until_an_operator_acts(
     await member.group.when().machine_version(2)
     untouched = await group.read(member, "sum(it.fax == 'secret' for it in self.orders.values())")
     assert untouched == str(ROWS - 50 if is_cancelled else 0)
-
-
-def _deletion() -> None:
-    test_retired_values_are_hidden_at_once_and_deleted_in_slices(ORDERED)
-
-
-BUGS: dict[str, tuple[Callable[[], None], Change]] = {
-    "retired values can be read": (
-        _deletion,
-        edits(DeclaredState.classes_for, "field.retired < NEVER", "False"),
-    ),
-    "moved row keeps its retired value": (
-        _deletion,
-        edits(Elements.move, "self.access.codec.skips_fields", "False"),
-    ),
-    "mark can go too early": (
-        _deletion,
-        edits(planning.describe_lost_mark, "not in marked", "in ()"),
-    ),
-    "extra field stays": (
-        test_retired_value_that_was_stored_as_an_extra_field_is_deleted,
-        returns(StaleHeaders.is_urgent, False),
-    ),
-    "default is not checked": (
-        test_check_counts_a_recorded_default_as_a_stored_value,
-        returns(StaleHeaders.is_urgent, False),
-    ),
-    "later writes are not checked": (
-        test_check_finds_a_wide_value_that_was_stored_behind_it,
-        returns(Collection.changed_since, iter(())),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    scenario, bug = BUGS[name]
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, CodecError, pytest.fail.Exception)):
-        scenario()

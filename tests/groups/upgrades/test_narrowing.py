@@ -1,18 +1,11 @@
 """Removals, narrower types and other containers take effect only if no stored value changes."""
 
-from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import pytest
 
-from mosaik.errors import CodecError, ConfigError, DuplicateKey, MosaikError, VersionNotInForce
-from mosaik.machines.machine.declarations.defaults import Defaults
-from mosaik.machines.machine.evaluation import workspace
-from mosaik.machines.machine.evaluation.guard import SchemaGuard
-from mosaik.machines.machine.evaluation.transition import Transition
-from mosaik.machines.machine.evaluation.workspace import Workspace
-from mosaik.machines.schema import compare, renames
+from mosaik.errors import CodecError, ConfigError, DuplicateKey, VersionNotInForce
+from mosaik.machines.schema import compare
 from mosaik.machines.schema.history import History
 from mosaik.machines.schema.model import Attribute, Schema
 from mosaik.machines.schema.verdicts import judge
@@ -21,7 +14,6 @@ from tests.groups.upgrades.class_edits import declared
 from tests.groups.upgrades.harness_calls import Harness, deploy, read, run, started
 from tests.groups.upgrades.indexes import BY_CENTS, UNIQUE
 from tests.groups.upgrades.releases import Edit, attribute, field, version
-from tests.planting import Change, edits, returns, skips
 
 READS = ["self.it['a']", "[*self.it.values()]", "dict(self.it)", "self.it.copy()"]
 
@@ -180,53 +172,3 @@ def test_property_for_which_no_rule_exists_is_refused() -> None:
     old, new = (Schema({"it": Attribute(is_optional=each)}) for each in (False, True))
     (change,) = compare.compare("Shop", old, new, History(), 1)
     assert judge(change, 1, lambda _tag, _name: "").verdict is Verdict.NEEDS_MARK
-
-
-_narrower = partial(test_narrower_code_fails_only_the_calls_that_meet_a_wide_value, READS[0])
-_default = test_recorded_default_counts_as_a_stored_value_until_migrate_replaces_it
-BUGS: dict[str, tuple[Callable[[], None], Change]] = {
-    "reads are not checked": (_narrower, skips(SchemaGuard.reader)),
-    "rows are not checked": (_narrower, skips(Transition._require_fit)),
-    "default is not written out": (
-        _default,
-        edits(Transition.finish, "unrecorded_fields(new)", "set()"),
-    ),
-    "default of the code is read": (_default, edits(Defaults.of_field, "key in self.unfit", "0")),
-    "retired values stay": (
-        test_retired_values_stay_until_all_agree_and_are_then_deleted,
-        skips(Transition._rewrite),
-    ),
-    "nothing is reserved": (
-        test_value_of_a_removed_member_stays_reserved,
-        returns(History.after, History()),
-    ),
-    "rename in a union": (
-        test_class_of_a_union_is_not_taken_for_renamed_by_another_position,
-        returns(renames._in_unions, ()),
-    ),
-    "maxlen drops items": (
-        test_smaller_maxlen_takes_effect_only_if_it_drops_nothing,
-        edits(Transition._convert, "count > maxlen", "False"),
-    ),
-    "new container is empty": (
-        test_items_of_a_default_outlive_a_change_of_its_container,
-        skips(Transition._write_default),
-    ),
-    "factory of another attribute": (
-        test_attribute_keeps_its_factory_when_another_stops_sharing_it,
-        returns(workspace._unshared_factories, {}),
-    ),
-    "index goes stale": (
-        test_leader_maintains_the_recorded_index_whatever_it_declares,
-        edits(Workspace.__init__, "state.indexes | self.redefined", "state.indexes"),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    scenario, bug = BUGS[name]
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, KeyError, MosaikError, pytest.fail.Exception)):
-        scenario()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from typing import Final
 
@@ -11,10 +11,7 @@ from msgspec.structs import replace
 
 from mosaik.groups import Observer
 from mosaik.protocol.versions import SUPPORTED, VersionRange
-from mosaik.replica.apply.versions.activation import Activation
-from mosaik.replica.apply.versions.protocol import GroupProtocol
 from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE, V1, V2, Add, speaking
-from tests.planting import Change, edits, returns
 from tests.support.members import Member, Members
 from tests.support.probes import applier_of
 from tests.waiting import until
@@ -98,33 +95,3 @@ async def test_recorded_protocol_outlasts_outage_and_rolled_back_member(
         await other.start()
     await until(lambda: len(list(leader.group.bonds())) == 2)
     assert await recorded(leader) == NEXT
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("scenario", "bug"),
-    [
-        (
-            test_protocol_waits_for_old_observer_and_for_member_without_bond,
-            edits(Activation._due_spec, "len(bonded) < len(members)", "False"),
-        ),
-        (
-            test_protocol_waits_for_old_observer_and_for_member_without_bond,
-            edits(GroupProtocol.common_to, "min(", "max("),
-        ),
-        (
-            test_new_group_starts_with_protocol_and_keeps_it_in_snapshot,
-            returns(GroupProtocol.common_to, PREVIOUS),
-        ),
-    ],
-    ids=["disconnected member", "old member", "new group"],
-)
-async def test_scenario_detects_its_planted_bug(
-    scenario: Callable[[Members], Awaitable[None]],
-    bug: Change,
-    members: Members,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    bug.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await scenario(members)

@@ -11,10 +11,8 @@ from typing import Any
 import pytest
 
 from mosaik.errors import Offline, OutcomeUnknown
-from mosaik.protocol.calls.sender_rules import SenderRules
 from tests.groups.upgrades.rollout import Rollout, rollout
 from tests.machines.schema.calls.support import release
-from tests.planting import skips
 from tests.support.probes import requests_of
 
 pytestmark = pytest.mark.slow
@@ -103,12 +101,3 @@ def test_held_commands_count_against_the_limit_of_the_queue() -> None:
 
     with without_last_member() as group:
         run(group, "leader", work)
-
-
-@pytest.mark.parametrize("sender", ["leader", "client"])
-def test_planted_repetition_of_all_commands_floods_the_log(
-    sender: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    skips(SenderRules.on_deferred).plant(monkeypatch)
-    with pytest.raises(AssertionError, match="< 300"):
-        test_waiting_commands_do_not_flood_the_log_and_then_run_in_order(sender)

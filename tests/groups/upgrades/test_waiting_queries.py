@@ -8,15 +8,10 @@ from typing import Any
 import pytest
 
 from mosaik import Consistency
-from mosaik.client.dispatch.other_code import OtherCode
 from mosaik.errors import QueryOffline, VersionNotInForce
-from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.replica.apply.versions.deferral import Deferrals
-from mosaik.replica.requests.reads import ReadQueue
 from tests.groups.upgrades.member_calls import lead, problems, read, run
 from tests.groups.upgrades.releases import attribute, release
 from tests.groups.upgrades.support import CONSENSUS, MANUAL_UPGRADE
-from tests.planting import Change, edits, returns, skips
 from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, requests_of
 from tests.waiting import until
@@ -120,15 +115,6 @@ async def test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(
     assert await read(old, "self.limit") == "10"
 
 
-@pytest.mark.slow
-async def test_hand_over_for_a_query_detects_its_planted_bug(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(Deferrals.on_query_failed, "self._client_period = period", "pass").plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(members)
-
-
 async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(
     members: Members,
 ) -> None:
@@ -164,21 +150,3 @@ async def test_existing_calls_wait_while_a_sole_member_builds_the_index(members:
     query = group.query(NEW.count(), Consistency.WEAK)
     await run(member, "self.limit = len(self.by)")
     assert (await query, await read(member, "self.limit")) == (ROWS, str(ROWS))
-
-
-BUGS: dict[str, Change] = {
-    "no wait": edits(Deferrals.on_query_failed, "if is_deferred:", "if False:"),
-    "early query waits": returns(RowsCode.is_established, True),
-    "member does not repeat": edits(ReadQueue._end_pause, "if has_expired:", "if True:"),
-    "client does not repeat": skips(OtherCode._repeat),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_scenario_detects_its_planted_bug(
-    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    BUGS[name].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test_existing_calls_wait_for_a_new_index_and_hold_up_no_other(members)

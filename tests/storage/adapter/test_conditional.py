@@ -26,7 +26,7 @@ from mosaik.storage.adapter.engine import RemoteStorageEngine, StorageEngine
 from mosaik.storage.framework.access import EngineAccess
 from mosaik.storage.framework.open_logs import OpenLogs
 from mosaik.storage.framework.store import EngineStore
-from tests.planting import Change, replaces, skips, wraps
+from tests.planting import detection_test, replaces, skips, wraps
 from tests.storage.adapter.conditional_stores import Conditional
 from tests.storage.support import OTHER, PEER, entries, identity
 from tests.support.members import Members
@@ -244,40 +244,43 @@ def as_if_intact(fence):
     )
 
 
-@pytest.mark.parametrize(
-    ("test", "bug"),
-    [
-        (test_periodic_check_notices_a_later_opener, skips(Engine.check)),
-        (test_delayed_write_is_refused_after_the_fence, skips(EngineStore.fence)),
-        (
+test_planted_bug_is_detected = detection_test(
+    {
+        "a later opener is overlooked": (
+            test_periodic_check_notices_a_later_opener,
+            skips(Engine.check),
+        ),
+        "there is no fence": (
+            test_delayed_write_is_refused_after_the_fence,
+            skips(EngineStore.fence),
+        ),
+        "a reader fences": (
             test_reader_and_another_node_do_not_fence,
             replaces(RemoteStorageEngine.sync, StorageEngine.sync),
         ),
-        (
+        "a read ignores a prune": (
             test_reader_does_not_take_a_concurrent_prune_for_corruption,
             replaces(Engine._read, StorageEngine._read),
         ),
-        (
+        "two openers write the same record": (
             test_two_openers_of_one_record_write_different_ones,
             replaces(Engine._next_state, StorageEngine._next_state),
         ),
-        (test_batch_that_the_driver_repeats_has_an_unknown_outcome, skips(Engine.check)),
-        (
+        "a repeated batch is overlooked": (
+            test_batch_that_the_driver_repeats_has_an_unknown_outcome,
+            skips(Engine.check),
+        ),
+        "a log is loaded as if fenced": (
             test_delayed_write_between_reopen_and_fence_only_costs_another_open,
             wraps(OpenLogs._load, as_if_fenced),
         ),
-        (
+        "a server that lost entries is fenced": (
             test_server_that_lost_entries_is_not_fenced_so_the_complete_one_can_return,
             wraps(EngineStore.fence, as_if_intact),
         ),
-    ],
+    },
+    StorageError,
 )
-def test_planted_bug_is_caught(
-    test: Callable[[Path], None], bug: Change, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, StorageError, pytest.fail.Exception)):
-        test(tmp_path)
 
 
 async def test_member_fences_before_it_serves(members: Members, tmp_path: Path) -> None:

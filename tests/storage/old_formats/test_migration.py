@@ -6,7 +6,6 @@
 import logging
 import shutil
 import sqlite3
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -26,7 +25,7 @@ from mosaik.storage.framework.open import StoreFiles
 from mosaik.storage.old_formats import migration
 from mosaik.storage.old_formats.migration import Migration
 from mosaik.storage.old_formats.tables import LMDB_MARK, LMDB_META, LMDB_ROWS, SqliteTables
-from tests.planting import Change, returns, skips, wraps
+from tests.planting import detection_test, returns, skips, wraps
 from tests.storage.adapter.log_stores import make
 from tests.storage.adapter.stores import Wrapper
 from tests.storage.durability.restarts import add
@@ -311,37 +310,30 @@ def test_deleting_a_store_removes_the_mark_of_its_unreclaimed_space(tmp_path: Pa
     assert not [*tmp_path.glob("sqlite.db*")]
 
 
-def lose_a_segment(path: Path) -> None:
+def lose_a_segment(tmp_path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         test = test_draft_that_reads_back_differently_does_not_replace_the_store
-        test("sqlite", lambda found: found[1:], path, patch)
+        test("sqlite", lambda found: found[1:], tmp_path, patch)
 
 
-BUGS: dict[str, tuple[Change, Callable[[Path], None]]] = {
-    "the draft is not verified": (skips(Migration._require), lose_a_segment),
-    "SQLite's index is trusted": (
-        skips(SqliteTables.check),
-        test_sqlite_store_whose_index_hides_a_row_is_refused_unchanged,
-    ),
-    "SQLite applies any WAL to the old tables": (
-        returns(preflight._View._old_metas, {}),
-        test_outdated_write_ahead_log_of_an_old_store_is_refused_unchanged,
-    ),
-    "a saved copy is always discarded": (
-        returns(Migration._has_all_acknowledged, True),
-        test_write_ahead_log_that_has_lost_acknowledged_entries_is_kept,
-    ),
-    "the old WAL is restored beside the new file": (
-        skips(SqliteDatabase._prepare_replacement),
-        test_write_ahead_log_that_has_lost_acknowledged_entries_is_kept,
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-def test_planted_bug_is_caught(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    bug, check = BUGS[name]
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        check(tmp_path)
+test_planted_bug_is_detected = detection_test(
+    {
+        "the draft is not verified": (lose_a_segment, skips(Migration._require)),
+        "SQLite's index is trusted": (
+            test_sqlite_store_whose_index_hides_a_row_is_refused_unchanged,
+            skips(SqliteTables.check),
+        ),
+        "SQLite applies any WAL to the old tables": (
+            test_outdated_write_ahead_log_of_an_old_store_is_refused_unchanged,
+            returns(preflight._View._old_metas, {}),
+        ),
+        "a saved copy is always discarded": (
+            test_write_ahead_log_that_has_lost_acknowledged_entries_is_kept,
+            returns(Migration._has_all_acknowledged, True),
+        ),
+        "the old WAL is restored beside the new file": (
+            test_write_ahead_log_that_has_lost_acknowledged_entries_is_kept,
+            skips(SqliteDatabase._prepare_replacement),
+        ),
+    }
+)

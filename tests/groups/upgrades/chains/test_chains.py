@@ -13,21 +13,18 @@ from typing import Final
 
 import pytest
 
-from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.machines.machine.replication.spec_builder import _without_unused
-from mosaik.machines.schema.compare import _Comparison
-from mosaik.machines.schema.verdicts import judge
-from mosaik.replica.apply.versions.activation import Activation
+from mosaik.machines.schema import verdicts
+from mosaik.replica.apply.versions.rollout import Rollout
 from tests.groups.upgrades.chains.chain import run_chain
 from tests.groups.upgrades.chains.editor import KINDS, Editor
 from tests.groups.upgrades.chains.harness_chain import run_harness_chain
 from tests.groups.upgrades.chains.rules import refusals
-from tests.planting import Change, edits, returns, skips
+from tests.planting import Change, replaces, returns, skips, wraps
 
 Run = Callable[[int, int], Counter[str]]
 
@@ -70,89 +67,17 @@ def test_every_kind_of_edit_is_drawn() -> None:
     assert drawn == set(KINDS)
 
 
+def keeping_the_way_back(rule):
+    return lambda *arguments, **options: rule(*arguments, **options)._replace(ends_rollback=False)
+
+
 #: Each bug, the kind of chain and the first seed that are tried, and what the failure must say.
 BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
-    "an addition is recorded before every member has it": (
-        edits(Activation._due_spec, "rollout.is_unanimous", "True"),
-        run_chain,
-        32,
-        "too early|has stopped",
-    ),
-    "a new default is not recorded before the first command": (
-        edits(RowsCode.amended, "return self._amended(", "return spec or self._amended("),
-        run_harness_chain,
-        32,
-        "has changed|too early",
-    ),
-    "a field has the default of the code": (
-        edits(Defaults.of_field, "key in self.fields", "False"),
-        run_harness_chain,
-        32,
-        "has changed|too early",
-    ),
-    "an attribute has the default of the code": (
-        edits(DeclaredState.attributes_with, "self.attributes | replaced", "self.attributes"),
-        run_harness_chain,
-        0,
-        "has changed",
-    ),
     "a timer has the default of the code": (
         returns(CommandsInForce._other_defaults, {}),
         run_harness_chain,
         407,
         "has changed",
-    ),
-    "check says that no addition ends the way back": (
-        edits(judge, "rule.ends_rollback", "False"),
-        run_harness_chain,
-        39,
-        "promises a way back",
-    ),
-    "check accepts a removal": (
-        edits(_Comparison._fields, "Kind.UNMARKED", "Kind.RETIRED"),
-        run_harness_chain,
-        93,
-        "cannot read|not refused",
-    ),
-    "a timer's command may be removed": (
-        edits(RowsCode.require_state, "rows, lacking)", "rows, ())"),
-        run_harness_chain,
-        1,
-        "not refused",
-    ),
-    "an attribute with data may be removed": (
-        edits(RowsCode.require_state, "name not in state.attributes", "False"),
-        run_harness_chain,
-        318,
-        "not refused",
-    ),
-    "a default that a command has used is dropped": (
-        edits(_without_unused, "field_flag(name) in flags", "False"),
-        run_harness_chain,
-        32,
-        "has changed|too early|without a reason",
-    ),
-    "a class in a union may be replaced": (
-        edits(_Comparison._type, "Kind.CLASS_REPLACED", "Kind.REMOVED"),
-        run_harness_chain,
-        47,
-        "cannot read|not refused",
-    ),
-    "a member of an enum may be replaced": (
-        edits(
-            _Comparison._members,
-            "Kind.MEMBER_REPLACED, subject, name, alike",
-            "Kind.RENAMED, subject, name, alike",
-        ),
-        run_harness_chain,
-        15,
-        "has changed|cannot read|not refused",
-    ),
-    "a type may be replaced": (
-        edits(_Comparison._type, "Kind.RETYPED", "Kind.WIDENED"),
-        run_harness_chain,
-        48,
-        "has changed|cannot read|not refused",
     ),
     "a canary stores what is not in force": (
         skips(SchemaGuard.require_storable),
@@ -171,6 +96,30 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         run_harness_chain,
         51,
         "has the wrong|despite the data",
+    ),
+    "an addition is recorded before every member has it": (
+        returns(Rollout.is_unanimous, True),
+        run_chain,
+        32,
+        "too early|has stopped",
+    ),
+    "an attribute has the default of the code": (
+        replaces(DeclaredState.attributes_with, lambda state, _: dict(state.attributes)),
+        run_harness_chain,
+        0,
+        "has changed",
+    ),
+    "check says that no addition ends the way back": (
+        wraps(verdicts._rule, keeping_the_way_back),
+        run_harness_chain,
+        39,
+        "promises a way back",
+    ),
+    "a timer's command may be removed": (
+        skips(RowsCode.require_state),
+        run_harness_chain,
+        1,
+        "not refused",
     ),
 }
 

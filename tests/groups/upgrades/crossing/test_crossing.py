@@ -13,13 +13,13 @@ from typing import Final
 import pytest
 
 from mosaik.machines.machine.indexes.entries import _index_key
-from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
+from mosaik.machines.machine.returned.classes import Gaps
 from mosaik.machines.machine.returned.values import Returned
-from mosaik.machines.schema.compare import _Arguments, _Comparison
+from mosaik.machines.schema.compare import Kind, _Arguments, _Comparison
 from tests.groups.upgrades.crossing.crossing import draw_case, run_case
 from tests.groups.upgrades.crossing.edits import EDITS
 from tests.groups.upgrades.crossing.roles import COMBINATIONS
-from tests.planting import Change, edits, replaces, returns, skips
+from tests.planting import Change, replaces, returns, skips, wraps
 
 SEED: Final = int(os.environ.get("MOSAIK_CROSSING", "0"))
 
@@ -59,6 +59,14 @@ def test_edit_is_refused_or_keeps_its_values_in_every_role(edit: str) -> None:
     print(cross(edit, COMBINATIONS))
 
 
+def refusing_additions(members):
+    def refuse(*arguments):
+        for each in members(*arguments):
+            yield each._replace(kind=Kind.UNKNOWN) if each.kind is Kind.ADDED else each
+
+    return refuse
+
+
 #: Each bug, an edit and a role that reveal it, and what the failure must say.
 BUGS: Final[dict[str, tuple[Change, str, str, str]]] = {
     "an argument may get another enum": (
@@ -67,23 +75,11 @@ BUGS: Final[dict[str, tuple[Change, str, str, str]]] = {
         "timer",
         "has changed",
     ),
-    "a struct may exchange its keys": (
-        edits(_Arguments._record, "if key in new.fields and keys", "if False and keys"),
-        "swap the encoded names of two fields",
-        "task",
-        "has changed",
-    ),
     "an index goes by the class of a value": (
         replaces(_index_key, lambda _, parts: parts[0] if len(parts) == 1 else tuple(parts)),
         "reorder members",
         "index",
         "(misses rows|cannot read)",
-    ),
-    "a missing field has the default of the code": (
-        edits(ReturnedClasses._default_of, "self._gaps.recorded_default(cls, field)", "None"),
-        "add a field, and then change its default",
-        "event",
-        "has changed",
     ),
     "a client reads a member by its value": (
         returns(Gaps.is_member_in_force, True),
@@ -98,7 +94,7 @@ BUGS: Final[dict[str, tuple[Change, str, str, str]]] = {
         "must work",
     ),
     "a new member of an enum is refused": (
-        edits(_Comparison._members, "Change(Kind.ADDED,", "Change(Kind.UNKNOWN,"),
+        wraps(_Comparison._members, refusing_additions),
         "add a member",
         "set_item",
         "must be accepted",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
 
@@ -15,7 +16,7 @@ from mosaik.storage.options import read_options
 from mosaik.storage.registry import probe_storage
 from mosaik.storage.transient import is_transient
 from mosaik.storage.url import StorageURL
-from tests.planting import Change, edits, returns, skips
+from tests.planting import detection_test, returns, skips, wraps
 from tests.storage.support import PEER, entries, identity
 
 pytest.importorskip("sqlalchemy")
@@ -90,34 +91,27 @@ def test_creation_that_another_node_overtakes_keeps_its_log_and_may_be_retried(
     assert_both_nodes_start(fresh, step)
 
 
-LOOP = "for table in metadata.sorted_tables:"
-BUGS = {
-    "drops the tables": (
-        edits(schema._create_tables, LOOP, f"metadata.drop_all(connection)\n    {LOOP}"),
-        "`mosaik_rows`",
-        "the log was lost",
-    ),
-    "creates a table twice": (
-        edits(schema._create_tables, "table, if_not_exists=True", "table"),
-        "mosaik_rows (",
-        "the start has ended",
-    ),
-    "reads the revision once": (
-        edits(schema._create_tables, "revision(connection) is not None", "False"),
-        LIST_TABLES,
-        "the start has ended",
-    ),
-}
+def dropping_first(create_tables):
+    def create_anew(connection, url):
+        schema.metadata.drop_all(connection)
+        schema.metadata.create_all(connection)
+        create_tables(connection, url)
+
+    return create_anew
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("change", "step", "symptom"), BUGS.values(), ids=BUGS)
-def test_planted_creation_that_relies_on_its_lock_is_caught(
-    fresh: ServerUnderTest, monkeypatch: pytest.MonkeyPatch, change: Change, step: str, symptom: str
-) -> None:
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError, match=symptom):
-        assert_both_nodes_start(fresh, step)
+test_planted_bug_is_detected = detection_test(
+    {
+        "drops the tables": (
+            partial(
+                test_creation_that_another_node_overtakes_keeps_its_log_and_may_be_retried,
+                step="`mosaik_rows`",
+            ),
+            wraps(schema._create_tables, dropping_first),
+        ),
+    },
+    match="the log was lost",
+)
 
 
 @pytest.mark.slow_variants

@@ -15,7 +15,7 @@ from mosaik.storage.backup.bucket.coverage import path_from
 from mosaik.storage.backup.bucket.names import BackupObject
 from mosaik.storage.backup.bucket.run_format import RunHeader
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from tests.planting import edits
+from tests.planting import replaces
 from tests.storage.backup.bucket.logs import (
     Log,
     coverage_of,
@@ -232,9 +232,13 @@ async def test_race_catches_names_that_hold_only_the_start(monkeypatch: pytest.M
 async def test_merge_that_deletes_before_it_has_read_back_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    reading = "async with aclosing(self.read(merged)) as contents:"
-    wrong = f"await self.delete({{*runs}} - {{merged}})\n    {reading}"
-    edits(Bucket._delete_contained, reading, wrong).plant(monkeypatch)
+    delete_contained = Bucket._delete_contained
+
+    async def delete_first(bucket, merged, runs):
+        await bucket.delete({*runs} - {merged})
+        return await delete_contained(bucket, merged, runs)
+
+    replaces(delete_contained, delete_first).plant(monkeypatch)
     with pytest.raises(CorruptEntry):
         await test_merge_that_fails_its_verification_deletes_nothing_and_can_be_repeated()
 

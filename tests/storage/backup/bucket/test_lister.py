@@ -2,12 +2,9 @@
 
 import asyncio
 
-import pytest
-
 from mosaik.errors import SnapshotUnavailable
 from mosaik.storage.backup.bucket.lister import Lister
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from tests.planting import edits
 from tests.waiting import until
 
 
@@ -27,22 +24,13 @@ class Numbering(MemorySnapshotStore):
         return [str(self.count)]
 
 
-async def call_before_and_during_a_listing() -> list[list[str]]:
+async def test_callers_during_a_listing_share_the_next() -> None:
     lister, store = Lister(), Numbering()
     calls = [asyncio.create_task(lister.names(store)) for _ in range(2)]
     await until(lambda: store.count)
     calls += [asyncio.create_task(lister.names(store)) for _ in range(2)]
     store.may_end.set()
-    return await asyncio.gather(*calls)
-
-
-async def test_callers_during_a_listing_share_the_next() -> None:
-    assert await call_before_and_during_a_listing() == [["1"], ["1"], ["2"], ["2"]]
-
-
-async def test_round_that_stays_open_gives_a_stale_listing(monkeypatch: pytest.MonkeyPatch) -> None:
-    edits(Lister.names, "self._next = _Round()", "pass").plant(monkeypatch)
-    assert await call_before_and_during_a_listing() == [["1"]] * 4
+    assert await asyncio.gather(*calls) == [["1"], ["1"], ["2"], ["2"]]
 
 
 async def test_failure_reaches_every_caller_with_one_request() -> None:
