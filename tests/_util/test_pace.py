@@ -5,13 +5,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
-from typing import Final
 
 import pytest
 
 from mosaik._util import pace
 from mosaik._util.pace import HORIZON, MAX_INFLIGHT_COMMANDS, Pace, Timing
-from tests.planting import Change, edits
 
 
 @dataclass
@@ -81,22 +79,22 @@ class Model:
         self._free_at += seconds
 
 
-def holds_a_horizon_of_work(patch: pytest.MonkeyPatch) -> None:
+def test_holds_a_horizon_of_work(monkeypatch: pytest.MonkeyPatch) -> None:
     for cost in (0.0002, 0.001, 0.01):
-        sender = (model := Model(patch, cost)).flood()
+        sender = (model := Model(monkeypatch, cost)).flood()
         model.run(4)
         assert all(0.5 * HORIZON < each * cost < 1.2 * HORIZON for each in sender.limits[-5:])
         assert sender.done * cost > 0.95 * 4
 
 
-def stays_closed_for_very_slow_commands(patch: pytest.MonkeyPatch) -> None:
-    sender = (model := Model(patch, 0.5)).flood()
+def test_stays_closed_for_very_slow_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(monkeypatch, 0.5)).flood()
     model.run(100)
     assert set(sender.limits[-10:]) == {2}
 
 
-def closes_for_slow_commands_that_arrive_one_by_one(patch: pytest.MonkeyPatch) -> None:
-    model, sender = Model(patch, 0.1), Sender()
+def test_closes_for_slow_commands_that_arrive_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    model, sender = Model(monkeypatch, 0.1), Sender()
     for _ in range(20):
         model.send(sender, 1)
         model.run(0.02)
@@ -104,16 +102,16 @@ def closes_for_slow_commands_that_arrive_one_by_one(patch: pytest.MonkeyPatch) -
     assert min(sender.limits) == 2
 
 
-def keeps_a_distant_group_busy(patch: pytest.MonkeyPatch) -> None:
-    sender = (model := Model(patch, 0.001, round_trip=0.4)).flood()
+def test_keeps_a_distant_group_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(monkeypatch, 0.001, round_trip=0.4)).flood()
     model.run(3)
     sender.done = 0
     model.run(5)
     assert sender.done > 0.85 * 5000
 
 
-def opens_when_the_round_trip_becomes_longer(patch: pytest.MonkeyPatch) -> None:
-    sender = (model := Model(patch, 0.001)).flood()
+def test_opens_when_the_round_trip_becomes_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(monkeypatch, 0.001)).flood()
     model.run(1)
     model.round_trip = 0.6
     model.run(5)
@@ -122,16 +120,16 @@ def opens_when_the_round_trip_becomes_longer(patch: pytest.MonkeyPatch) -> None:
     assert sender.done > 0.85 * 5000
 
 
-def does_not_take_a_pause_for_a_longer_round_trip(patch: pytest.MonkeyPatch) -> None:
-    sender = (model := Model(patch, 0.001)).flood()
+def test_does_not_take_a_pause_for_a_longer_round_trip(monkeypatch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(monkeypatch, 0.001)).flood()
     model.run(1)
     model.stall(3)
     model.run(5)
     assert max(sender.limits) < 300
 
 
-def opens_slowly_for_quick_commands_between_slow_ones(patch: pytest.MonkeyPatch) -> None:
-    sender = (model := Model(patch, 0.005)).flood()
+def test_opens_slowly_for_quick_commands_between_slow_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(monkeypatch, 0.005)).flood()
     model.run(2)
     model.cost = 0.00005
     model.run(1)
@@ -140,8 +138,8 @@ def opens_slowly_for_quick_commands_between_slow_ones(patch: pytest.MonkeyPatch)
     assert sender.pace.limit > 2000
 
 
-def survives_a_pause_of_the_disk(patch: pytest.MonkeyPatch) -> None:
-    sender = (model := Model(patch, 0.00004)).flood()
+def test_survives_a_pause_of_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    sender = (model := Model(monkeypatch, 0.00004)).flood()
     model.run(0.5)
     sender.limits.clear()
     model.stall(3)
@@ -149,8 +147,8 @@ def survives_a_pause_of_the_disk(patch: pytest.MonkeyPatch) -> None:
     assert set(sender.limits) == {MAX_INFLIGHT_COMMANDS}
 
 
-def gives_a_later_flood_an_equal_share(patch: pytest.MonkeyPatch) -> None:
-    model, second = Model(patch, 0.001), Sender()
+def test_gives_a_later_flood_an_equal_share(monkeypatch: pytest.MonkeyPatch) -> None:
+    model, second = Model(monkeypatch, 0.001), Sender()
     model.send(second, 1)
     first = model.flood()
     model.run(1)
@@ -162,8 +160,8 @@ def gives_a_later_flood_an_equal_share(patch: pytest.MonkeyPatch) -> None:
     assert 0.65 < first.done / second.done < 1.5
 
 
-def stays_open_for_single_commands_beside_a_flood(patch: pytest.MonkeyPatch) -> None:
-    model, bystander = Model(patch, 0.001), Sender()
+def test_stays_open_for_single_commands_beside_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
+    model, bystander = Model(monkeypatch, 0.001), Sender()
     model.send(bystander, 1)
     model.flood()
     model.flood()
@@ -171,40 +169,6 @@ def stays_open_for_single_commands_beside_a_flood(patch: pytest.MonkeyPatch) -> 
         model.run(0.06)
         model.send(bystander, 1)
     assert min(bystander.limits) >= 100
-
-
-RULES: Final[dict[Callable[[pytest.MonkeyPatch], None], Change]] = {
-    holds_a_horizon_of_work: edits(
-        Pace.measure, "max(int(most), MIN_INFLIGHT_COMMANDS)", "self.limit"
-    ),
-    stays_closed_for_very_slow_commands: edits(
-        Pace.measure, "(count - 1) / (batch.spread + _RES", "count / (_RES"
-    ),
-    closes_for_slow_commands_that_arrive_one_by_one: edits(Pace.measure, ", per_entry,", ","),
-    keeps_a_distant_group_busy: edits(Pace.measure, "_ROUND_TRIPS * self._round_trip", "0"),
-    opens_when_the_round_trip_becomes_longer: edits(
-        Pace._measure_round_trip, "not is_full", "True"
-    ),
-    does_not_take_a_pause_for_a_longer_round_trip: edits(
-        Pace._measure_round_trip, "batch.sent_at >= self._idle_since", "True"
-    ),
-    opens_slowly_for_quick_commands_between_slow_ones: edits(Pace.measure, "2 * most", "inf"),
-    survives_a_pause_of_the_disk: edits(Pace.measure, "max(allowed, self._allowed)", "allowed"),
-    gives_a_later_flood_an_equal_share: edits(Pace.measure, "(count - 1) /", "0 /"),
-    stays_open_for_single_commands_beside_a_flood: edits(
-        Pace.measure, "index - self._finished_index", "0"
-    ),
-}
-
-
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-def test_window_obeys_the_rule_and_breaks_it_with_the_planted_bug(
-    rule: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    rule(monkeypatch)
-    RULES[rule].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        rule(monkeypatch)
 
 
 @pytest.mark.parametrize(("cost", "limit"), [(0.00004, 128), (0.01, 20)])

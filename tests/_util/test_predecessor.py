@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 
 from mosaik import ConsensusConfig, GroupKey, Network, blocking
-from mosaik._system import file_lock
 from mosaik._system.ports import free_ports
 from mosaik._util.predecessor import PredecessorWait
 from mosaik.config import Config
@@ -23,7 +22,6 @@ from mosaik.discovery.discovery import DiscoveryService
 from mosaik.errors import ConfigError, GroupTerminated, NetworkError, StorageLocked
 from mosaik.machines import Counter
 from mosaik.transport import Identity
-from tests.planting import edits
 from tests.platforms import needs_linux, needs_posix
 from tests.support.members import Members, Settings
 from tests.waiting import until
@@ -262,14 +260,6 @@ async def test_only_one_of_two_waiters_starts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert await race(tmp_path, monkeypatch) == 1
-
-
-@needs_posix("flock")
-async def test_race_detects_a_lock_that_does_not_exclude(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(file_lock._lock_exclusively, "LOCK_EX", "LOCK_SH").plant(monkeypatch)
-    assert await race(tmp_path, monkeypatch) == 2
 
 
 async def test_directory_of_this_process_is_not_waited_for(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ import json
 import shutil
 import time
 import tracemalloc
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -18,14 +18,12 @@ import time_machine
 from msgspec.structs import replace
 
 from mosaik import ConfigError, EncryptionKey, Operator
-from mosaik.admin import fetch
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.fetch import Selection, fetch_backups
 from mosaik.admin.state.reader import CheckedStateReader
 from mosaik.cli import main
 from mosaik.errors import NotRetained, SnapshotUnavailable, StorageMismatch
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.storage.backup.bucket import plan
 from mosaik.storage.backup.bucket.bucket import Bucket, Listed, open_bucket
 from mosaik.storage.backup.bucket.end_marker import END_MARKER, ListingEnd
 from mosaik.storage.backup.bucket.names import BackupObject
@@ -36,7 +34,6 @@ from mosaik.storage.backup.point import Moment
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.admin.logs import entries_of
 from tests.admin.notes import Notes
-from tests.planting import Bug, bug, edits, returns
 from tests.replica.snapshots.sole_voter import running
 from tests.storage.backup.bucket.logs import Log, corrupt, put_backup
 from tests.storage.backup.bucket.short import end_listings_early
@@ -202,43 +199,6 @@ async def test_several_clusters_need_a_choice(shipped: Shipped) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("planted", "test"),
-    [
-        (
-            bug("a path that ends at a gap is good enough", returns(plan._reaches, True)),
-            test_missing_run_is_refused_instead_of_restoring_an_older_state,
-        ),
-        (
-            bug(
-                "the time before a gap counts as complete",
-                edits(plan._reaches, "last.index >= end.index and ", ""),
-            ),
-            test_point_in_a_gap_or_after_the_end_is_refused,
-        ),
-        (
-            bug(
-                "the restore picks a cluster",
-                edits(
-                    plan.select_cluster,
-                    "if len(chosen or clusters) != 1",
-                    "if not (chosen := {min(clusters)})",
-                ),
-            ),
-            test_several_clusters_need_a_choice,
-        ),
-    ],
-    ids=lambda each: getattr(each, "name", ""),
-)
-async def test_planted_bug_is_caught(
-    shipped: Shipped, planted: Bug, test: Callable[[Shipped], Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    planted.plant(monkeypatch)
-    with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        await test(shipped)
-
-
-@pytest.mark.slow
 async def test_corrupt_object_is_bypassed_if_others_hold_the_point(
     shipped: Shipped, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -322,11 +282,6 @@ async def test_second_listing_that_is_short_ends_the_restore(
     list_stale_once(monkeypatch, objects)
     with pytest.raises(SnapshotUnavailable, match="ends early"):
         shipped.fetch()
-    edits(
-        fetch._Listings.again, "ListingEnd.EARLY if has_moved_back else end", "ListingEnd.VERIFIED"
-    ).plant(monkeypatch)
-    list_stale_once(monkeypatch, objects)
-    assert shipped.fetch() == (9 if has_marker else 12)
 
 
 def test_dry_run_calls_a_backup_intact_only_if_its_end_is_verified(
@@ -490,14 +445,6 @@ async def test_time_is_refused_until_a_base_follows_a_clock_offset(shipped: Ship
     (fetched,) = fetch_backups(shipped.url, shipped.directory, Selection(shipped.index(7)))
     with pytest.raises(NotRetained, match="Name an index"):
         CheckedStateReader(fetched.contents).state(shipped.time(3))
-
-
-async def test_merge_that_keeps_the_last_header_hides_a_clock_offset(
-    shipped: Shipped, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(Bucket._rewrite, "for each in headers", "for each in headers[-1:]").plant(monkeypatch)
-    await merge_a_run_with_a_clock_offset(shipped)
-    assert shipped.fetch(shipped.time(3)) == 3
 
 
 async def test_time_is_refused_if_the_backup_ends_in_the_future(

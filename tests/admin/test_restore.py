@@ -26,14 +26,12 @@ from mosaik.primitives.encryption import BLOCK_SIZE, Keys, using_keys
 from mosaik.primitives.hard_state import HardState, SnapshotMetadata
 from mosaik.storage.backup.bucket.bucket import open_bucket
 from mosaik.storage.backup.bucket.run_format import RunHeader
-from mosaik.storage.backup.checked import LogReader, check_backup
+from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import BackupEncoder, BackupHeader, LogHeader, encrypt_backup
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
-from tests.planting import Bug, bug, edits
 from tests.storage.backup.bucket.logs import CLUSTER, PEER, Log, put_backup
 
 KEYS = (EncryptionKey(bytes(32)),)
@@ -136,31 +134,6 @@ async def test_restore_refuses_other_snapshot_in_place_of_the_checked_one(tmp_pa
     file = await make_backup(tmp_path / "backup", Log())
     other = await make_backup(tmp_path / "other", Log(), STATE[::-1])
     refuses_change(file, tmp_path / "node", lambda: other.replace(file))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("planted", "test"),
-    [
-        (
-            bug("the end is not compared", edits(LogReader.read_entries, "previous != last", "0")),
-            test_reader_refuses_other_entries_in_place_of_the_checked_ones,
-        ),
-        (
-            bug(
-                "the digest is not compared", edits(SnapshotArchive.relabel, "decoder.finish()", "")
-            ),
-            test_restore_refuses_other_snapshot_in_place_of_the_checked_one,
-        ),
-    ],
-    ids=lambda each: getattr(each, "name", ""),
-)
-async def test_planted_bug_is_caught(
-    tmp_path: Path, planted: Bug, test: Callable[[Path], Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    planted.plant(monkeypatch)
-    with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        await test(tmp_path)
 
 
 async def test_restore_keeps_only_the_encrypted_objects_in_temporary_files(

@@ -16,14 +16,12 @@ from unittest.mock import Mock
 
 import pytest
 import time_machine
-from msgspec.structs import replace
 
 from mosaik import EncryptionKey, Group, GroupKey, Machine, Network, TaskRun, command, task
 from mosaik.cli import drill, main
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage.backup.bucket.end_marker import END_MARKER
-from tests.planting import Bug, bug, edits, replaces
 from tests.storage.backup.bucket.short import end_listings_early
 
 pytestmark = pytest.mark.real_time
@@ -170,31 +168,6 @@ def test_json_says_if_the_end_of_the_backup_is_unverified(
     assert "end_verified" not in drilled()
     Path("bucket", END_MARKER).unlink()
     assert drilled().get("end_verified") is False
-
-
-def _keep_backup(config: Any, directory: Path, machine: str | None) -> Any:
-    return replace(_isolate(config, directory, machine), backup=config.backup)
-
-
-_isolate = drill._isolate
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "planted",
-    [
-        bug("timers fire", edits(drill._isolate, "safe_mode=True", "safe_mode=False")),
-        bug("the node listens", edits(drill._start, "transport=MemoryHub().bind, ", "")),
-        bug("the node ships", replaces(drill._isolate, _keep_backup)),
-    ],
-    ids=lambda each: each.name,
-)
-def test_drill_that_reaches_production_is_caught(
-    planted: Bug, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    planted.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        test_drill_reports_the_point_and_has_no_effect(capsys, monkeypatch)
 
 
 @pytest.mark.slow

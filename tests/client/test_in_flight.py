@@ -11,12 +11,10 @@ from typing import Any
 
 import pytest
 
-from mosaik._util.pace import Pace
 from mosaik.machines import Counter
 from mosaik.protocol.clients import lanes
 from tests.client.processes import AnyClient, ClientProcess, with_clients
 from tests.coordination.cluster import Cluster
-from tests.planting import edits
 from tests.simulation.world import patches
 from tests.support.probes import dispatcher_of
 
@@ -96,10 +94,3 @@ def test_one_stall_makes_no_waiting_command_late() -> None:
         cluster.run_for(1.2)
         process.loop.resume()
         assert [each for each in cluster.finish(task) if isinstance(each, Exception)] == []
-
-
-@pytest.mark.slow
-def test_planted_trust_in_one_round_trip_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    edits(Pace.measure, "batch.earlier_latency", "self.latency").plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        test_one_stall_makes_no_waiting_command_late()

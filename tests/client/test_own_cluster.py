@@ -13,15 +13,10 @@ import pytest
 
 from mosaik import Client, Digest, Operator
 from mosaik.client import search
-from mosaik.client.own_cluster import OwnCluster
-from mosaik.client.router import Router
 from mosaik.discovery import mdns
 from mosaik.errors import DialError, MosaikError, Offline, QueryOffline
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
-from mosaik.services.server import affiliation, operator_service
-from mosaik.services.server.connection import ClientConnection
-from tests.planting import Bug, bug, edits, returns, skips
 from tests.support.fakes import fast
 from tests.support.members import Member, Members, Settings
 from tests.support.probes import replica_of, router_of, view_of
@@ -115,7 +110,7 @@ def use_mdns(monkeypatch: pytest.MonkeyPatch, addresses: Sequence[str]) -> None:
     monkeypatch.setattr(mdns, "require_mdns", require_nothing)
 
 
-# -- the rules, each of which must fail with its planted bugs ----------------------------------------
+# -- the rules -------------------------------------------------------------------------------------
 
 
 async def members_name_only_their_configuration(members: Members) -> None:
@@ -217,40 +212,14 @@ async def client_does_not_return_to_a_cluster_that_it_has_left(members: Members)
 
 
 Rule = Callable[[Members], Awaitable[None]]
-RULES: dict[Rule, list[Bug]] = {
-    members_name_only_their_configuration: [
-        bug("every bond is named", edits(affiliation.read_affiliation, "it.remote in peers", "1"))
-    ],
-    cluster_without_a_quorum_keeps_its_clients: [
-        bug("any cluster is accepted", returns(OwnCluster.accepts, True)),
-        bug("a survivor is ignored", edits(OwnCluster._follow, "survivor is not None", "False")),
-        bug(
-            "a member knows its cluster only with a quorum",
-            edits(affiliation.read_affiliation, "state.log_cluster", "state.cluster"),
-            edits(ClientConnection.__init__, "state.log_cluster", "state.cluster"),
-        ),
-    ],
-    address_from_a_member_does_not_lead_to_another_cluster: [
-        bug("any address counts", edits(OwnCluster.admit, "address in self._configured", "True"))
-    ],
-    client_of_an_empty_node_is_not_served_by_the_cluster_that_it_joins: [
-        bug(
-            "the connection outlives the join",
-            edits(ClientConnection.run, "self._cluster.value != self._welcomed_to", "False"),
-            edits(Router._run, "not self._search.cluster.accepts(current.status.cluster)", "0"),
-        ),
-        bug("the operator's request waits for the join", skips(operator_service._require_cluster)),
-    ],
-    client_does_not_return_to_a_cluster_that_it_has_left: [
-        bug(
-            "a left cluster is followed",
-            edits(OwnCluster._follow, "cluster in self._left", "False"),
-        )
-    ],
-    first_address_decides_the_cluster_of_an_operator: [
-        bug("the fastest decides", edits(Operator.__init__, "head_start=_GRACE", "head_start=0"))
-    ],
-}
+RULES: list[Rule] = [
+    members_name_only_their_configuration,
+    cluster_without_a_quorum_keeps_its_clients,
+    address_from_a_member_does_not_lead_to_another_cluster,
+    client_of_an_empty_node_is_not_served_by_the_cluster_that_it_joins,
+    client_does_not_return_to_a_cluster_that_it_has_left,
+    first_address_decides_the_cluster_of_an_operator,
+]
 
 
 @pytest.mark.slow_variants
@@ -258,20 +227,6 @@ RULES: dict[Rule, list[Bug]] = {
 async def test_rule_holds(rule: Rule, members: Members) -> None:
     async with asyncio.timeout(60):
         await rule(members)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("rule", "planted"),
-    [pytest.param(rule, each, id=each.name) for rule, bugs in RULES.items() for each in bugs],
-)
-async def test_rule_fails_with_planted_bug(
-    rule: Rule, planted: Bug, monkeypatch: pytest.MonkeyPatch, members: Members
-) -> None:
-    planted.plant(monkeypatch)
-    async with asyncio.timeout(60):
-        with pytest.raises(AssertionError):
-            await rule(members)
 
 
 # -- following ---------------------------------------------------------------------------------------

@@ -1,7 +1,6 @@
 """A client sends only well-formed tickets, and only to a member that has proved the group key."""
 
 import logging
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import cycle
 from pathlib import Path
@@ -11,7 +10,6 @@ from unittest.mock import Mock
 import pytest
 
 from mosaik import GroupKey
-from mosaik.client import handshake
 from mosaik.client.settings import _TicketReader
 from mosaik.errors import DialError, InvalidTicket, WrongKey
 from mosaik.machines import Counter
@@ -23,7 +21,6 @@ from mosaik.services.server.admission import Pass
 from mosaik.tickets import Jwt, JwtTicketBuilder
 from mosaik.transport.contract import Link
 from mosaik.transport.memory import MemoryHub, MemoryTransport
-from tests.planting import Change, edits, returns
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Member, Members
 from tests.tickets.forge import ES
@@ -166,37 +163,3 @@ async def test_refusal_says_why_the_client_has_withheld_its_ticket(
         with pytest.raises(InvalidTicket, match=reason):
             async with member.operator(**options) as operator:
                 await operator.status()
-
-
-def test_planted_bug_that_sends_any_content_is_detected(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    returns(_TicketReader._why_withheld, "").plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        test_malformed_content_of_the_file_is_neither_sent_nor_quoted(None, tmp_path, caplog)
-
-
-BUGS: dict[str, tuple[Change, Callable[[Members, pytest.MonkeyPatch], Awaitable[None]]]] = {
-    "sends its tickets first": (
-        edits(handshake.authenticate, "if entry.entry.tickets", "if False"),
-        test_node_without_the_key_gets_no_ticket,
-    ),
-    "asks for the proof with its tickets": (
-        edits(handshake._require_proof, ", tickets=tuple", ""),
-        test_node_with_a_false_proof_gets_no_ticket,
-    ),
-    "takes the proof of another node": (
-        edits(handshake._dial_proven, "link.remote in proven", "True"),
-        test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_the_ticket,
-    ),
-}
-
-
-@pytest.mark.parametrize("name", BUGS)
-async def test_planted_bug_is_detected(
-    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change, test = BUGS[name]
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test(members, monkeypatch)

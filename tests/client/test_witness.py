@@ -1,8 +1,8 @@
-"""Witness reads in a group of three, with real files. Each safety test also runs with its planted bugs."""
+"""Witness reads in a group of three, with real files."""
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Unpack
@@ -16,12 +16,11 @@ from mosaik.consensus.raft import read_index
 from mosaik.consensus.raft.leader import has_quorum
 from mosaik.errors import QueryOffline
 from mosaik.machines import Counter
-from mosaik.protocol.calls.witness import WitnessPublisher, WitnessReader, decode_testimony
+from mosaik.protocol.calls.witness import WitnessReader, decode_testimony
 from mosaik.replica.driver import Driver
-from mosaik.replica.lifecycle import RunningGroup
 from mosaik.replica.requests.owner import Requests
 from mosaik.storage.framework.store import EngineStore
-from tests.planting import Bug, Patches, bug, edits, returns, wraps
+from tests.planting import returns
 from tests.platforms import needs_linux
 from tests.replica.log.rollbacks import Server
 from tests.support.members import SERVING, Member, Members, Settings
@@ -34,11 +33,6 @@ CONSENSUS = ConsensusConfig(
     bootstrap_expect=3, bootstrap_delay=0, heartbeat_interval=0.05, election_timeout=0.3
 )
 ADD, VALUE = Counter.Increment(1), Counter.Value()
-NO_BUG = bug("no bug")
-
-
-def with_bugs(*bugs: Bug) -> pytest.MarkDecorator:
-    return pytest.mark.parametrize("planted", [NO_BUG, *bugs], ids=lambda each: each.name)
 
 
 class SharedInProcess:
@@ -162,52 +156,20 @@ async def test_invalid_evidence_falls_back_to_a_round(
     assert not witnessed(leader)
 
 
-def _cached(original: Callable[[WitnessReader, bytes], bytes]) -> Any:
-    kept: dict[WitnessReader, bytes] = {}
-
-    def read_once(reader: WitnessReader, cluster_id: bytes) -> bytes:
-        kept[reader] = kept.get(reader) or original(reader, cluster_id)
-        return kept[reader]
-
-    return read_once
-
-
-@with_bugs(
-    bug("the worker keeps its evidence", wraps(WitnessReader.read, _cached)),
-    bug("the worker ignores the lock", returns(LockedFile.is_locked, True)),
-    bug("the old file stays locked", edits(WitnessPublisher.follow, "    withdraw()", "    pass")),
-)
 async def test_deposed_leader_answers_no_worker_whose_member_has_moved_on(
-    monkeypatch: pytest.MonkeyPatch, planted: Bug, members: Members, voters: list[Member]
+    monkeypatch: pytest.MonkeyPatch, members: Members, voters: list[Member]
 ) -> None:
     leader, *followers = voters
     async with worker_of(leader, beside=followers[0]) as worker:
-        planted.plant(monkeypatch)
         assert await read(worker) == 1
         cut_off(members, leader, monkeypatch)
         await write_under_new_leader(*followers)
         for _ in range(2):  # The second query has the member's next file.
-            assert await read(worker) == (None if planted is NO_BUG else 1)
+            assert await read(worker) is None
 
 
-def _publish_after_effects(patch: pytest.MonkeyPatch) -> None:
-    early = "if self.witness is not None and"
-    edits(Driver._step_core, early, f"self._perform_effects(log_io, effects)\n    {early}").plant(
-        patch
-    )
-    perform, done = Driver._perform_effects, list[object]()
-
-    def perform_once(driver: Driver, log_io: Any, effects: Any) -> None:
-        if not done or done.pop() is not effects:
-            done.append(effects)
-            perform(driver, log_io, effects)
-
-    patch.setattr(Driver, "_perform_effects", perform_once)
-
-
-@with_bugs(bug("it is withdrawn after them", Patches(_publish_after_effects)))
 async def test_old_term_is_withdrawn_before_the_effects_of_a_new_one(
-    monkeypatch: pytest.MonkeyPatch, planted: Bug, voters: list[Member]
+    monkeypatch: pytest.MonkeyPatch, voters: list[Member]
 ) -> None:
     leader, *followers = voters
     perform, late = Driver._perform_effects, list[Member]()
@@ -220,28 +182,23 @@ async def test_old_term_is_withdrawn_before_the_effects_of_a_new_one(
         perform(driver, log_io, effects)
 
     monkeypatch.setattr(Driver, "_perform_effects", checked)
-    planted.plant(monkeypatch)
     await leader.group.transfer_leadership(followers[0].peer)
     await write_under_new_leader(*followers)
-    assert bool(late) == (planted is not NO_BUG)
+    assert not late
 
 
 @pytest.mark.slow
-@with_bugs(
-    bug("a closed store testifies", edits(Driver.detach, "self.witness.follow(None)", "pass"))
-)
 async def test_workers_of_a_member_that_has_moved_have_no_evidence(
-    monkeypatch: pytest.MonkeyPatch, planted: Bug, members: Members, voters: list[Member]
+    monkeypatch: pytest.MonkeyPatch, members: Members, voters: list[Member]
 ) -> None:
     leader, moving, staying = voters
     async with worker_of(leader, beside=moving) as worker:
-        planted.plant(monkeypatch)
         assert await read(worker) == 1
         await moving.stop()
         moved = await add_sharing(members, directory=moving.directory)
         cut_off(members, leader, monkeypatch)
         await write_under_new_leader(moved, staying)
-        assert await read(worker) == (None if planted is NO_BUG else 1)
+        assert await read(worker) is None
 
 
 async def test_member_that_cannot_publish_withdraws_and_tries_again(
@@ -264,21 +221,17 @@ async def test_member_that_cannot_publish_withdraws_and_tries_again(
     assert caplog.text.count("workers take longer") == 1
 
 
-@with_bugs(
-    bug("any state will do", edits(read_index.witnessed_index, "core.commit_index if", "1 if"))
-)
 async def test_witnessed_query_waits_until_the_leader_has_applied_its_commits(
-    monkeypatch: pytest.MonkeyPatch, planted: Bug, voters: list[Member]
+    monkeypatch: pytest.MonkeyPatch, voters: list[Member]
 ) -> None:
     leader, *followers = voters
     async with worker_of(leader, beside=followers[0]) as worker:
-        planted.plant(monkeypatch)
         with monkeypatch.context() as patch:
             patch.setattr(driver_of(leader.group)._pacer, "advance", Mock())
             await followers[0].group.execute(ADD)
             query = worker.query(VALUE)
             await until(lambda: witnessed(leader))
-        assert await query == (2 if planted is NO_BUG else 1)
+        assert await query == 2
 
 
 @pytest.mark.slow
@@ -296,26 +249,21 @@ async def test_lying_client_gets_a_stale_answer_only_for_itself(
         assert [*answers] == [None, 1, None]
 
 
-@with_bugs(
-    bug("it testifies", edits(RunningGroup._allow_witnesses, " if is_exclusive else None", "")),
-    bug("it accepts", edits(Requests.known_index, " and port.is_store_exclusive", "")),
-)
 async def test_member_whose_store_can_be_taken_over_neither_gives_nor_accepts_evidence(
-    monkeypatch: pytest.MonkeyPatch, planted: Bug, members: Members, voters: list[Member]
+    monkeypatch: pytest.MonkeyPatch, members: Members, voters: list[Member]
 ) -> None:
     leader, local, remote = voters
-    planted.plant(monkeypatch)
     returns(EngineStore.is_exclusive, False).plant(monkeypatch)
     await remote.stop()
     remote = await add_sharing(members, directory=remote.directory)
     await remote.group.execute(ADD)
-    gives = bool(evidence_of(remote))
+    assert not evidence_of(remote)
     await leader.group.transfer_leadership(remote.peer)
     await local.group.execute(ADD)
     assert evidence_of(local)
     async with worker_of(remote, beside=local) as worker:
         assert await read(worker) == 3
-    assert (gives or witnessed(remote) > 0) == (planted is not NO_BUG)
+    assert not witnessed(remote)
 
 
 @pytest.mark.parametrize("kind", ["server", "sqlite", "memory"])

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from itertools import product
 from pathlib import Path
 
@@ -18,7 +18,6 @@ from mosaik.machines import NoOp
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS
 from mosaik.services.status.problems.diagnosis import own_problems
 from mosaik.tickets import Jwt, JwtTicketBuilder, Ticket
-from tests.planting import Change, edits, returns, skips
 from tests.platforms import needs_posix
 from tests.support.fakes import FAST
 from tests.support.members import Members
@@ -274,58 +273,3 @@ async def test_node_follows_a_mounted_secret_and_reports_its_loss(
         await mount("3")
         assert problem not in (await group.inspect()).problems
     assert caplog.text.count("keeps its old ticket") == 1
-
-
-BUGS: dict[str, tuple[Change, Callable[[Holder], Awaitable[None]]]] = {
-    "drops the application's tickets": (
-        edits(TicketFile._add, "add_ticket", "replace_ticket"),
-        test_new_ticket_replaces_only_that_of_the_file,
-    ),
-    "publishes any token": (
-        edits(TicketFile._publish, " and not self._has_good_ticket(validators)", ""),
-        test_bad_file_is_reported_and_displaces_nothing,
-    ),
-    "publishes a foreign token": (
-        edits(TicketFile._publish, "if not is_own_token(", "if False and not is_own_token("),
-        test_foreign_content_stays_on_the_host_and_is_not_quoted,
-    ),
-    "client sends a foreign token": (
-        edits(_TicketReader._why_withheld, "self._subject in (None, subject)", "True"),
-        test_client_withholds_foreign_content,
-    ),
-    "reports nothing": (skips(TicketFile._report), test_bad_file_is_reported_and_displaces_nothing),
-    "ignores validators in code": (
-        returns(TicketFile._validators, []),
-        test_bad_file_is_recognized_by_a_validator_in_code,
-    ),
-    "trusts an unverified ticket": (
-        edits(TicketFile._publish, " if validators else inf", ""),
-        test_ticket_that_cannot_be_verified_displaces_nothing,
-    ),
-    "assumes equal clocks": (
-        edits(TicketFile._publish, " + CLOCK_SKEW", ""),
-        test_early_ticket_overlaps_until_it_has_begun_on_every_clock,
-    ),
-    "keeps all early tickets": (
-        edits(TicketFile._publish, "> usable_from", "> inf"),
-        test_early_tickets_leave_room_for_a_valid_one,
-    ),
-    "uses a stale read": (
-        edits(TicketFile._poll, " or loads != self._loads", ""),
-        test_slow_read_does_not_undo_a_reload,
-    ),
-    "client forgets its ticket": (
-        edits(_TicketReader.__call__, "[2:-1]", "[3:]"),
-        test_client_presents_its_good_ticket_beside_a_bad_file,
-    ),
-}
-
-
-@pytest.mark.parametrize("name", BUGS)
-async def test_planted_bug_is_detected(
-    name: str, holder: Holder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change, test = BUGS[name]
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test(holder)

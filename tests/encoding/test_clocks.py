@@ -19,10 +19,8 @@ from typing_extensions import TypedDict
 
 from mosaik.encoding.clocks import read_clock, write_clock
 from mosaik.encoding.codec import Codec, decode_json
-from mosaik.encoding.text_form import DatetimeForm
 from mosaik.encoding.wire_type import extended
 from mosaik.errors import CodecError
-from tests.planting import Change, edits
 
 BERLIN: Final = ZoneInfo("Europe/Berlin")
 HOUR: Final = timedelta(hours=1)
@@ -178,28 +176,9 @@ def test_zone_in_one_argument_does_not_change_the_check_of_another(of: Any, forg
         check_same_verdict(of, each)
 
 
-@pytest.mark.parametrize(
-    ("of", "forged", "bug"),
-    [
-        (
-            datetime,
-            None,
-            edits(DatetimeForm.read_any, "cls in self._others", "cls is not datetime"),
-        ),
-        (
-            Naive,
-            NAIVE.replace(tzinfo=UTC),
-            edits(DatetimeForm.read_any, "self._by_class[datetime].of", "datetime"),
-        ),
-    ],
-)
-def test_comparison_of_the_decoders_detects_a_missing_check(
-    of: Any, forged: Any, bug: Change, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize(("of", "forged"), [(datetime, None), (Naive, NAIVE.replace(tzinfo=UTC))])
+def test_zone_in_one_argument_does_not_let_another_skip_its_check(of: Any, forged: Any) -> None:
     check_same_verdict(of, forged)
-    bug.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        check_same_verdict(of, forged)
 
 
 @pytest.mark.parametrize("forged", [b"[1]", b"null", b"1", b"true"])

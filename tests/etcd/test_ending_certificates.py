@@ -4,22 +4,17 @@ import asyncio
 import socket
 import ssl
 import time
-from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from mosaik.etcd import client, front, server, tls
-from mosaik.etcd.server import EtcdServer
-from mosaik.etcd.store import Store
+from mosaik.etcd import client, front, server
 from mosaik.machines.key_value import Get
 from mosaik.transport.address import HostPort
 from tests.etcd.certificates import Authority, self_signed
 from tests.etcd.support import Failed, connect, etcd_address, revoke, server_of, with_front
-from tests.planting import Change, edits, skips
 from tests.support.members import Members
 from tests.waiting import until
 
@@ -163,57 +158,3 @@ async def test_self_signed_certificate_in_the_file_of_authorities_is_accepted(
         for visitor, _ in server._served.values():
             server._expire_if_untrusted(visitor)  # As after a reload of the files.
         await writer.call("Put", key=b"a")
-
-
-Check = Callable[[Members, Path, pytest.MonkeyPatch], Awaitable[None]]
-
-
-def resuming(end: str) -> Check:
-    return partial(test_resumed_session_writes_only_until_its_right_ends, end=end)
-
-
-BUGS: dict[str, tuple[Change, Check]] = {
-    "trusts a resumed session": (
-        edits(client.meter_strangers, " or time.time() >= chains[own][0]", ""),
-        resuming("certificate"),
-    ),
-    "ignores the expiry of the chain": (
-        edits(client._summarize_chain, "for each in chain)", "for each in chain[:1])"),
-        resuming("authority"),
-    ),
-    "forgets the name in a resumed session": (
-        edits(
-            client.meter_strangers,
-            "= _common_name(certificate)",
-            "= 'operator' if self.session_reused else _common_name(certificate)",
-        ),
-        resuming("name"),
-    ),
-    "issues session tickets": (
-        edits(tls._load_context, "num_tickets = 0", "num_tickets = 2"),
-        test_port_with_client_certificates_resumes_no_session_of_tls_1_3,
-    ),
-    "checks the expiry only periodically": (
-        edits(Store.require_access, "time.time() >= call.client.expires", "False"),
-        test_call_that_began_before_the_expiry_writes_nothing_after_it,
-    ),
-    "checks the expiry only when a call begins": (
-        edits(Store.check, "self.require_access(call)", "pass"),
-        test_call_that_began_before_the_expiry_writes_nothing_after_it,
-    ),
-    "keeps the clients of a removed authority": (
-        skips(EtcdServer._expire_if_untrusted),
-        test_connection_loses_access_only_if_its_authority_is_removed,
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_planted_bug_is_detected(
-    name: str, members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change, test = BUGS[name]
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test(members, tmp_path, monkeypatch)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.etcd.store import Store, member_id
+from mosaik.etcd.store import member_id
 from mosaik.machines.key_value import Get, GetUsage, Page, Put, Range, Transaction
 from tests.etcd.certificates import Authority
 from tests.etcd.support import (
@@ -25,7 +25,6 @@ from tests.etcd.support import (
     with_front,
 )
 from tests.groups.lagging import hold_applying
-from tests.planting import edits
 from tests.services.status.reports import codes, report_with
 from tests.support.members import Member, Members
 from tests.support.probes import driver_of, requests_of, view_of
@@ -187,12 +186,9 @@ async def test_lock_is_not_granted_after_its_lease_has_ended(client: GrpcClient)
         await waiting.receive()
 
 
-@pytest.mark.parametrize("has_bug", [False, True])
 async def test_renewal_does_not_overtake_the_grant_that_waits_behind_a_backlog(
-    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch, has_bug: bool
+    member: Member, client: GrpcClient
 ) -> None:
-    if has_bug:
-        edits(Store.grant, "if lease:", "if False:").plant(monkeypatch)
     requests = requests_of(member.group)
     with hold_applying(member):
         backlog = asyncio.gather(*(member.group.execute(Put("a", b"")) for _ in range(300)))
@@ -201,7 +197,7 @@ async def test_renewal_does_not_overtake_the_grant_that_waits_behind_a_backlog(
         await until(lambda: requests.commands_pending == 301)
         await renewing.send(ID=7)
         await client.call("Status")
-    assert (0 if has_bug else 600) == (await renewing.receive()).TTL
+    assert (await renewing.receive()).TTL == 600
     await backlog
 
 

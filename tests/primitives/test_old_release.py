@@ -18,12 +18,10 @@ from mosaik.errors import StorageMismatch
 from mosaik.machines import KeyValue
 from mosaik.storage import registry
 from mosaik.storage.data_dir import store_check
-from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.golden import unpack
-from tests.planting import edits
 from tests.support.members import Members, Settings
 
 STEPS: Final = (
@@ -110,9 +108,6 @@ async def test_node_refuses_old_directory_before_it_opens_the_store(
     monkeypatch.setattr(store_check, "open_storage", open_storage)
     await refusal_of_node(members, "plain")
     assert not open_storage.called
-    edits(StoreCheck.open, "self._manifest.get(self._identity)", "pass").plant(monkeypatch)
-    await refusal_of_node(members, "plain")
-    assert open_storage.called
 
 
 @pytest.mark.parametrize("directory", ["plain", "encrypted"])

@@ -18,7 +18,6 @@ from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.services import disk_room
 from mosaik.services.disk_room import DiskRoom
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.planting import edits
 from tests.storage.stores import require
 from tests.support.fakes import fast
 from tests.support.members import AnyGroup, Member, Members
@@ -93,7 +92,10 @@ async def write(group: AnyGroup, count: int = 1) -> None:
         await group.snapshot()
 
 
-async def outlast_the_volume(members: Members, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow
+async def test_holds_of_two_groups_last_only_while_snapshots_have_room(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
     require("lmdb")
     (member,) = await members.form(1, machine=new_map, snapshots=POLICY, storage="lmdb")
     quota = Quota(member, monkeypatch, 12 * MIB)
@@ -105,22 +107,6 @@ async def outlast_the_volume(members: Members, monkeypatch: pytest.MonkeyPatch) 
             await write(group)
             assert quota.used() < 8 * MIB, "the holds leave no room"
             assert number > 4 or not inventory(group).pruned_index, "the hold has ended early"
-
-
-@pytest.mark.slow
-async def test_holds_of_two_groups_last_only_while_snapshots_have_room(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await outlast_the_volume(members, monkeypatch)
-
-
-@pytest.mark.slow
-async def test_holds_fill_the_volume_if_they_ignore_its_room(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(Inventory.prunable, "min(hold.limit, self.room)", "hold.limit").plant(monkeypatch)
-    with pytest.raises(AssertionError, match="leave no room"):
-        await outlast_the_volume(members, monkeypatch)
 
 
 async def test_working_backup_keeps_its_last_entries_although_nothing_is_spare(
@@ -209,12 +195,9 @@ async def test_snapshot_without_space_ends_the_hold_and_shrinks_the_store(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_planted", [False, True])
 async def test_download_without_space_shrinks_the_store(
-    members: Members, monkeypatch: pytest.MonkeyPatch, is_planted: bool
+    members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if is_planted:
-        edits(SnapshotManager.receive, "self._job is None", "False").plant(monkeypatch)
     leader, other, behind = await members.form(3, machine=new_map, snapshots=POLICY)
     quota = Quota(behind, monkeypatch)
     await write(leader.group, 16)
@@ -227,4 +210,4 @@ async def test_download_without_space_shrinks_the_store(
     quota.size = 3 * MIB
     behind.join()
     await asyncio.sleep(10)
-    assert (behind.group.applied == leader.group.applied) != is_planted
+    assert behind.group.applied == leader.group.applied

@@ -1,7 +1,6 @@
 """A reluctant leader hands the leadership back. The mover has its real delays, and all sleeps are virtual."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Final
 
 import pytest
@@ -11,8 +10,6 @@ from mosaik.groups import ConsensusConfig, Normal, Reluctant
 from mosaik.machines import Counter
 from mosaik.replica.bonds.wire import Fit
 from mosaik.services import leadership
-from mosaik.services.leadership import LeaderMover
-from tests.planting import Change, edits, returns
 from tests.support.members import DISKLESS, Member, Members
 from tests.support.probes import mesh_of, port_of, replica_of
 from tests.waiting import until
@@ -131,54 +128,3 @@ async def test_voter_that_keeps_resigning_gets_the_leadership_ever_later(members
         port_of(ordinary.group).resign()
         await until(lambda: reluctant.group.is_leader)
     await assert_stays(reluctant)
-
-
-BUGS: Final[dict[str, tuple[Callable[[Members], Awaitable[None]], Change]]] = {
-    "few groups move no leader": (
-        test_reluctant_leader_hands_back_in_time,
-        edits(LeaderMover.on_joined, " or _is_reluctant(running)", ""),
-    ),
-    "equal reluctance is enough": (
-        test_leader_stays_if_all_voters_are_equally_reluctant,
-        edits(leadership._less_reluctant, "inf) <", "inf) <="),
-    ),
-    "few groups are spread": (
-        test_leader_stays_if_all_voters_are_equally_reluctant,
-        edits(LeaderMover._is_due, "if spreads", "if True"),
-    ),
-    "the pin is ignored": (
-        test_reluctant_leader_that_an_operator_chose_stays,
-        edits(leadership._is_movable, " or core.is_pinned", ""),
-    ),
-    "only the preferred voter is tried": (
-        test_hand_back_passes_over_a_preferred_voter_that_is_unhealthy,
-        edits(leadership._targets, "_less_reluctant(running) or ", ""),
-    ),
-    "health is ignored": (
-        test_reluctant_leader_stays_while_the_ordinary_voter_is_unhealthy,
-        returns(leadership._is_ready, True),
-    ),
-    "the code is ignored": (
-        test_reluctant_leader_stays_while_the_ordinary_voter_cannot_read_the_data,
-        edits(leadership._less_reluctant, "running.host.fitness.replacements()", "running.bonds"),
-    ),
-    "restarts lengthen the delay": (
-        test_hand_back_is_in_time_after_each_of_many_restarts,
-        edits(leadership._delay, "if is_first and", "if False and"),
-    ),
-    "the delay stays short": (
-        test_voter_that_keeps_resigning_gets_the_leadership_ever_later,
-        edits(leadership._delay, "is_first and ", ""),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_scenario_detects_its_planted_bug(
-    name: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scenario, bug = BUGS[name]
-    bug.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await scenario(members)

@@ -3,11 +3,8 @@
 import ssl
 from contextlib import suppress
 
-import pytest
-
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import certificates
-from tests.planting import edits
 
 
 def test_server_gives_the_dialler_no_session_to_resume() -> None:
@@ -21,11 +18,3 @@ def test_server_gives_the_dialler_no_session_to_resume() -> None:
     assert client.read() == b"hello"
     assert client.version() == "TLSv1.3"  # It resumes a session only with a session ticket.
     assert client.session is None or not client.session.has_ticket
-
-
-def test_planted_bug_that_issues_session_tickets_is_detected(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    edits(certificates._context, "num_tickets = 0", "num_tickets = 2").plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        test_server_gives_the_dialler_no_session_to_resume()

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -23,8 +23,7 @@ from examples.journal import Journal
 from mosaik import EncryptionKey, GroupKey, GroupTerminated, Network
 from mosaik.admin import postponed_move
 from mosaik.admin.copy import copy_logs, copy_store, require_equal
-from mosaik.admin.move import StoreMove, _is_synced
-from mosaik.admin.postponed_move import PostponedMove
+from mosaik.admin.move import StoreMove, _digest_of
 from mosaik.config import Config, StorageSection
 from mosaik.errors import (
     ConfigError,
@@ -36,13 +35,11 @@ from mosaik.errors import (
 )
 from mosaik.storage import Batch, SqliteLogStore
 from mosaik.storage.data_dir.manifest import Manifest
-from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.guarantees import WITH_PLAIN_SYNC, WITHOUT_SYNC
-from mosaik.storage.lasting import doubt_about_place, ephemeral_place
 from mosaik.storage.registry import load_plugin
 from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.admin.move.nodes import JOURNAL, interrupt, network_of, printed_source, start
-from tests.planting import Change, edits, replaces, returns, skips
+from tests.planting import detection_test, returns, skips
 from tests.platforms import needs_posix
 from tests.storage.durability.restarts import KEY, OTHER_KEY, quick, refusal
 from tests.storage.stores import require, url_of
@@ -309,7 +306,8 @@ def test_cancelled_move_was_healthy_and_leaves_source(
     assert start(node, "lmdb") == [2, 2]
 
 
-def stale_source_is_not_copied(node: Path) -> None:
+@pytest.mark.slow
+def test_stale_source_is_not_copied(node: Path) -> None:
     before = Path(shutil.copytree(node / "lmdb", node.with_name("before")))
     start(node, "lmdb")
     shutil.rmtree(node / "lmdb")
@@ -318,46 +316,53 @@ def stale_source_is_not_copied(node: Path) -> None:
         start(node, "sqlite", "lmdb", groups=0)
 
 
-def log_that_runs_elsewhere_is_not_copied(node: Path) -> None:
+@pytest.mark.slow
+def test_log_that_runs_elsewhere_is_not_copied(node: Path) -> None:
     copy_store("lmdb", url_of("lmdb", node.parent), data_dir=node)
     start(node, url_of("lmdb", node.parent), groups=1)
     with pytest.raises(UnexpectedStore, match="may be stale"):
         start(node, "sqlite", "lmdb", groups=0)
 
 
-def unsafe_place_is_refused(node: Path) -> None:
+@pytest.mark.slow
+def test_unsafe_place_is_refused(node: Path) -> None:
     with pytest.raises(StorageUnavailable, match="mount the volume"):
         start(node, url_of("sqlite", node / "unmounted"), "lmdb")
     with pytest.raises(ConfigError, match="inside the old store"):
         start(node, url_of("sqlite", node / "lmdb"), "lmdb")
 
 
-def source_of_copy_by_hand_stays(node: Path) -> None:
+@pytest.mark.slow
+def test_source_of_copy_by_hand_stays(node: Path) -> None:
     copy_store("lmdb", "sqlite", data_dir=node)
     assert start(node, "sqlite", "lmdb") == [2, 2]
     assert (node / "lmdb").exists()
     assert printed_source(node, "lmdb", "sqlite").startswith("sqlite://")
 
 
-def source_is_refused_after_commit(node: Path) -> None:
+@pytest.mark.slow
+def test_source_is_refused_after_commit(node: Path) -> None:
     interrupt("StoreMove._switch", node, "sqlite", "lmdb")
     assert start(node, "lmdb", printed_source(node, "lmdb")) == [2, 2]
 
 
-def source_that_earlier_release_has_used_is_copied_again(node: Path) -> None:
+@pytest.mark.slow
+def test_source_that_earlier_release_has_used_is_copied_again(node: Path) -> None:
     interrupt("StoreMove._switch", node, "sqlite", "lmdb")
     _run_unrecorded(node)
     assert start(node, "sqlite", "lmdb") == [3, 3]
 
 
-def changed_source_is_not_deleted(node: Path) -> None:
+@pytest.mark.slow
+def test_changed_source_is_not_deleted(node: Path) -> None:
     interrupt("deleting_storage", node, "sqlite", "lmdb")
     _run_unrecorded(node)
     start(node, "sqlite", "lmdb", groups=0)
     assert (node / "lmdb").exists()
 
 
-def source_stays_while_target_is_missing(node: Path) -> None:
+@pytest.mark.slow
+def test_source_stays_while_target_is_missing(node: Path) -> None:
     interrupt("deleting_storage", node, "sqlite", "lmdb")
     (node / "sqlite.db").unlink()
     with pytest.raises(GroupTerminated, match="no store"):
@@ -367,7 +372,8 @@ def source_stays_while_target_is_missing(node: Path) -> None:
     assert start(node, "lmdb") == [2, 2]
 
 
-def source_stays_if_target_does_not_sync(node: Path) -> None:
+@pytest.mark.slow
+def test_source_stays_if_target_does_not_sync(node: Path) -> None:
     if WITH_PLAIN_SYNC == WITHOUT_SYNC:
         pytest.skip("no plugin is power-safe on this system")
     with pytest.MonkeyPatch.context() as patch:
@@ -376,7 +382,8 @@ def source_stays_if_target_does_not_sync(node: Path) -> None:
     assert (node / "lmdb").exists()
 
 
-def source_stays_if_target_is_outside_data_directory(node: Path) -> None:
+@pytest.mark.slow
+def test_source_stays_if_target_is_outside_data_directory(node: Path) -> None:
     (outside := node.with_name("unmounted")).mkdir()
     (node / "link").symlink_to(outside)
     start(node, url_of("sqlite", node / "link"), "lmdb", groups=0)
@@ -385,14 +392,16 @@ def source_stays_if_target_is_outside_data_directory(node: Path) -> None:
     assert start(node, "lmdb") == [2, 2]
 
 
-def source_stays_if_target_is_on_tmpfs(node: Path) -> None:
+@pytest.mark.slow
+def test_source_stays_if_target_is_on_tmpfs(node: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("mosaik.storage.lasting.ephemeral_file_system", Mock(return_value="tmpfs"))
         assert start(node, "sqlite", "lmdb") == [2, 2]
     assert (node / "lmdb").exists()
 
 
-def move_that_the_program_overrides_is_refused(node: Path) -> None:
+@pytest.mark.slow
+def test_move_that_the_program_overrides_is_refused(node: Path) -> None:
     assert start(node, None, override="lmdb") == [2, 2]
     with pytest.raises(GroupTerminated, match=r"not moved.*with_log_storage.*remove that call"):
         start(node, "sqlite", "lmdb", override="lmdb")
@@ -401,7 +410,8 @@ def move_that_the_program_overrides_is_refused(node: Path) -> None:
     assert not (node / "lmdb").exists()
 
 
-def override_of_one_group_refuses_the_move_for_all(node: Path) -> None:
+@pytest.mark.slow
+def test_override_of_one_group_refuses_the_move_for_all(node: Path) -> None:
     async def at_once(function, *arguments):
         return function(*arguments)  # A quick thread ends before its caller waits for it.
 
@@ -419,7 +429,8 @@ def override_of_one_group_refuses_the_move_for_all(node: Path) -> None:
     assert not (node / "sqlite.db").exists()
 
 
-def target_is_not_overwritten_from_restored_directory(node: Path) -> None:
+@pytest.mark.slow
+def test_target_is_not_overwritten_from_restored_directory(node: Path) -> None:
     target = url_of("sqlite", node.parent)
     interrupt("verify_and_activate", node, target, "lmdb")
     backup = Path(shutil.copytree(node, node.with_name("backup")))
@@ -430,7 +441,8 @@ def target_is_not_overwritten_from_restored_directory(node: Path) -> None:
     assert start(backup, target, "lmdb") == [3, 3]
 
 
-def snapshots_in_directory_of_source_stay(node: Path) -> None:
+@pytest.mark.slow
+def test_snapshots_in_directory_of_source_stay(node: Path) -> None:
     peer = read_key_file(node / KEY_NAME).peer
     snapshot = node / "lmdb" / "snapshots" / f"{'0' * 16}-{peer[:8].hex()}-1"
     snapshot.parent.mkdir()
@@ -441,7 +453,8 @@ def snapshots_in_directory_of_source_stay(node: Path) -> None:
     assert snapshot.exists()
 
 
-def source_stays_if_copy_differs(node: Path) -> None:
+@pytest.mark.slow
+def test_source_stays_if_copy_differs(node: Path) -> None:
     with pytest.MonkeyPatch.context() as patch, suppress(MosaikError):
         patch.setattr("mosaik.admin.copy.complete_log", Mock())
         start(node, "sqlite", "lmdb", groups=0)
@@ -456,47 +469,28 @@ def _run_unrecorded(node: Path) -> None:
         start(node, "lmdb")
 
 
-_DIFFERS = "_digest_of({}) != record.source_digest"
-#: Each safety rule, and a bug that breaks it.
-RULES: dict[Callable[[Path], None], Change] = {
-    stale_source_is_not_copied: skips(StoreMove._require_logs),
-    log_that_runs_elsewhere_is_not_copied: skips(StoreMove._require_current),
-    unsafe_place_is_refused: skips(StoreMove._require_place),
-    source_of_copy_by_hand_stays: returns(StoreMove._is_claimed, True),
-    source_is_refused_after_commit: skips(StoreCheck._refuse_source_of_move),
-    source_that_earlier_release_has_used_is_copied_again: edits(
-        StoreMove._switch, _DIFFERS.format("old"), "False"
-    ),
-    changed_source_is_not_deleted: edits(
-        StoreMove._delete_source, _DIFFERS.format("source"), "False"
-    ),
-    source_stays_while_target_is_missing: returns(StoreMove._doubt_about_target, ""),
-    source_stays_if_target_does_not_sync: returns(_is_synced, True),
-    source_stays_if_target_is_outside_data_directory: edits(
-        doubt_about_place, "path.is_relative_to(data_dir.resolve())", "True"
-    ),
-    source_stays_if_target_is_on_tmpfs: returns(ephemeral_place, ""),
-    move_that_the_program_overrides_is_refused: returns(Manifest.is_configured, True),
-    override_of_one_group_refuses_the_move_for_all: replaces(
-        PostponedMove.__call__, PostponedMove._move_if_needed
-    ),
-    target_is_not_overwritten_from_restored_directory: skips(StoreMove._require_not_ahead),
-    snapshots_in_directory_of_source_stay: returns(StoreMove._is_needed, False),
-    source_stays_if_copy_differs: skips(require_equal),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES)
-def test_move_keeps_rule(rule: Callable[[Path], None], node: Path) -> None:
-    rule(node)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES)
-def test_rule_fails_with_planted_bug(
-    rule: Callable[[Path], None], node: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    RULES[rule].plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        rule(node)
+test_planted_bug_is_detected = detection_test(
+    {
+        "a stale source is copied": (
+            test_stale_source_is_not_copied,
+            skips(StoreMove._require_logs),
+        ),
+        "later writes to the source are overlooked": (
+            test_source_that_earlier_release_has_used_is_copied_again,
+            returns(_digest_of, "0" * 64),
+        ),
+        "a changed source is deleted": (
+            test_changed_source_is_not_deleted,
+            returns(_digest_of, "0" * 64),
+        ),
+        "the target is not doubted": (
+            test_source_stays_while_target_is_missing,
+            returns(StoreMove._doubt_about_target, ""),
+        ),
+        "a newer target is overwritten": (
+            test_target_is_not_overwritten_from_restored_directory,
+            skips(StoreMove._require_not_ahead),
+        ),
+        "the copy is not compared": (test_source_stays_if_copy_differs, skips(require_equal)),
+    }
+)

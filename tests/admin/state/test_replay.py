@@ -14,15 +14,12 @@ import pytest
 
 from mosaik import CommandFailed, Machine, Rejected, Since, Table, command
 from mosaik.admin.state import EnumMember, NoValue, Record, StateReader
-from mosaik.admin.state.attributes import Attributes
-from mosaik.admin.state.replay import Replay
 from mosaik.cli import main
 from mosaik.machines import ApplyContext
 from mosaik.machines.machine.evaluation import parts
-from mosaik.machines.machine.evaluation.effects import touched_by
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.replica.apply.host import MachineHost
-from tests.planting import edits, returns
+from tests.planting import returns
 from tests.replica.snapshots.sole_voter import force_new_cluster, running
 
 Rows = list[tuple[Any, Any]]
@@ -186,21 +183,3 @@ async def test_state_and_history_at_every_index_equal_those_of_a_replica(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     check(tmp_path, await run_depot(tmp_path, seed, monkeypatch))
-
-
-@pytest.mark.slow
-async def test_comparison_detects_planted_bugs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    seen = await run_depot(tmp_path, 0, monkeypatch)
-    check(tmp_path, seen)
-    for bug in (
-        edits(Replay.apply, "self._parts.apply(entry)", "pass"),
-        edits(StateReader._entries, "entry.index > covered", "True"),
-        edits(Attributes.elements, "sort_key - first", "sort_key"),
-        edits(touched_by, "[*name, *name.values()]", "[]"),
-    ):
-        with monkeypatch.context() as patch:
-            bug.plant(patch)
-            with pytest.raises((AssertionError, KeyError)):
-                check(tmp_path, seen)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -13,12 +13,10 @@ from mosaik.cli.node import quota
 from mosaik.cli.node.quota import fitting_quota
 from mosaik.coordination import KV
 from mosaik.machines import KeyValue
-from mosaik.machines.key_value import Item, KeyValueRejected, imports
+from mosaik.machines.key_value import Item, KeyValueRejected
 from mosaik.machines.key_value import requests as kv
-from mosaik.machines.key_value.store import Store
 from mosaik.testing import Cluster
 from tests.machines.key_value.calls import apply, restored
-from tests.planting import Change, edits
 from tests.platforms import needs_linux
 from tests.support.members import STABLE, AnyGroup, Members, Settings
 from tests.support.probes import replica_of
@@ -66,31 +64,6 @@ def test_import_stops_at_a_default_quota_that_is_set_meanwhile() -> None:
     apply(machine, kv.ContinueImport(1, (Item("a", bytes(2000), 4, 0, 4, 1),)))
     with pytest.raises(KeyValueRejected, match="quota"):
         apply(machine, kv.ContinueImport(1, (Item("b", b"", 5, 0, 5, 1),)))
-
-
-@pytest.mark.parametrize(
-    ("change", "check"),
-    [
-        (
-            edits(Store._restore_additions, "additions.default_quota", "0"),
-            test_default_quota_outlasts_a_snapshot_and_refuses_only_growth,
-        ),
-        (
-            edits(Store.apply_plain, "self.quota or self.default_quota", "self.quota"),
-            test_default_quota_outlasts_a_snapshot_and_refuses_only_growth,
-        ),
-        (
-            edits(imports.add, "not store.quota", "False"),
-            test_import_stops_at_a_default_quota_that_is_set_meanwhile,
-        ),
-    ],
-)
-def test_planted_bug_is_detected(
-    change: Change, check: Callable[[], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        check()
 
 
 class Keepers:

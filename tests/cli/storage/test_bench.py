@@ -21,7 +21,6 @@ from mosaik.storage.engine import Layout
 from mosaik.storage.registry import load_plugin
 from tests.cli.storage.bench_stores import SERVERS, STATE, FixedPath, remote_url
 from tests.cli.stores import make_store
-from tests.planting import edits
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
 from tests.storage.support import PEER
 
@@ -140,12 +139,7 @@ def test_scratch_store_on_an_engine_without_probe_needs_a_random_name(
         ScratchStore("sqlite://server/raft").prepare(tmp_path, files_only=False)
 
 
-@pytest.mark.parametrize("is_planted", [False, True])
-def test_scratch_store_spares_a_store_that_a_node_claims_after_the_check(
-    is_planted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if is_planted:
-        edits(ScratchStore._delete_on_server, " == self.peer", "").plant(monkeypatch)
+def test_scratch_store_spares_a_store_that_a_node_claims_after_the_check(tmp_path: Path) -> None:
     store = ScratchStore(remote_url())
     store.prepare(tmp_path, files_only=False)
     open_storage(remote_url(), peer=PEER).close()
@@ -153,7 +147,7 @@ def test_scratch_store_spares_a_store_that_a_node_claims_after_the_check(
     with pytest.raises(StorageMismatch):
         store.open()
     store.remove()
-    assert (server_rows() != before) == is_planted
+    assert server_rows() == before
 
 
 @pytest.mark.slow

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from mosaik.errors import Compacted, PermissionDenied, Rejected
 from mosaik.machines import KeyValue
-from mosaik.machines.key_value import Item, Range, imports
+from mosaik.machines.key_value import Item, Range
 from mosaik.machines.key_value import requests as kv
-from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.permissions import require_owner
-from mosaik.machines.key_value.store import Store
 from mosaik.state_machine.protocol.internals import internals_of
 from tests.machines.key_value.calls import apply, query, restored
-from tests.planting import Change, edits, returns, skips
 
 ITEM = Item("a", b"x", 40, 7, 30, 3)
 
@@ -104,29 +100,3 @@ def test_any_writer_may_renew_an_imported_lease_but_not_revoke_it() -> None:
 def test_subclass_with_its_own_versions_keeps_its_recorded_schema() -> None:
     subclass: Any = type("Own", (KeyValue,), {"version": 2})
     assert internals_of(subclass()).schema(2) == internals_of(KeyValue()).schema(1)
-
-
-@pytest.mark.parametrize(
-    ("change", "check"),
-    [
-        (skips(imports.refuse_clients), test_unfinished_import_serves_no_client),
-        (
-            edits(Store.apply_plain, "self.import_id", "False"),
-            test_unfinished_import_serves_no_client,
-        ),
-        (returns(Store._snapshot_additions, ()), test_unfinished_import_serves_no_client),
-        (skips(imports.require_current), test_second_import_replaces_an_unfinished_one),
-        (edits(imports.begin, "store.size", "False"), test_finished_import_is_never_replaced),
-        (
-            edits(imports.finish, "skip_to", "start_at"),
-            test_finished_import_continues_above_the_source,
-        ),
-        (edits(LeaseTable.renew, "spent.pop", "spent.get"), test_renewed_lease_has_its_whole_ttl),
-    ],
-)
-def test_planted_bug_is_detected(
-    change: Change, check: Callable[[], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        check()

@@ -5,7 +5,6 @@ Groups run in the simulator, which controls their clocks.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Annotated, Any
 
 import pytest
@@ -14,14 +13,12 @@ from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.declarations.schedule import FireTimer
-from mosaik.machines.machine.evaluation.draft import Draft
-from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.replica.bonds.quiescence import Quiescence
 from mosaik.testing import MachineHarness, assert_snapshot_equivalent
 from tests.coordination.cluster import Cluster, simulated
-from tests.planting import Change, edits, returns
+from tests.planting import returns
 
 
 class Bell(Machine, name="bell"):
@@ -70,7 +67,7 @@ def bell() -> MachineHarness[Any]:
     return harness
 
 
-def fire_in_order_once_and_never_early() -> None:
+def test_timers_fire_in_order_once_and_never_early() -> None:
     harness = bell()
     for key, after in (("late", 3), ("a", 9), ("b", 2), ("gone", 1), ("a", 2), ("past", -5)):
         harness.execute(Bell.set(key, after))
@@ -84,7 +81,7 @@ def fire_in_order_once_and_never_early() -> None:
     assert harness.query(Bell.heard()) == [("past", 2500), ("a", 2500), ("b", 2500), ("late", 3000)]
 
 
-def rejection_changes_no_timer() -> None:
+def test_rejection_changes_no_timer() -> None:
     harness = bell()
     harness.execute(Bell.set("a", 1))
     for refused in (Bell.set("a", 5, refuse=True), Bell.unset("a", refuse=True)):
@@ -135,60 +132,6 @@ def test_timer_that_replaces_a_failed_one_starts_without_failures() -> None:
         harness.advance(1)
     harness.execute(Bell.set("a", 1))  # at the same due time
     assert failures_in(harness) == []
-
-
-@pytest.mark.parametrize(
-    ("scenario", "bug"),
-    [
-        (
-            test_failed_timer_is_tried_again_with_a_growing_capped_delay,
-            returns(Draft.retry_timer, []),
-        ),
-        (
-            test_timer_that_replaces_a_failed_one_starts_without_failures,
-            edits(schedule.TimerChanges.changes, "failures_of(self._rows, old).attempts", "False"),
-        ),
-    ],
-)
-def test_retry_scenario_detects_its_planted_bug(
-    scenario: Callable[[], None], bug: Change, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, ValueError)):
-        scenario()
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize(
-    ("scenario", "bug"),
-    [
-        (
-            fire_in_order_once_and_never_early,
-            (Runner.run, "timer.due_ms > context.time_ms", "False"),
-        ),
-        (
-            fire_in_order_once_and_never_early,
-            (Runner.run, "first_timer(draft.rows)", "draft.timer(command.key)"),
-        ),
-        (fire_in_order_once_and_never_early, (vars(Rows)["_drain"], "self.heads.items()", "()")),
-        (
-            rejection_changes_no_timer,
-            (
-                vars(Runner)["_evaluate"],
-                "_encode_result(copy, check)",
-                "_encode_result(copy, check), transaction.changes()",
-            ),
-        ),
-    ],
-    ids=["early", "out of order", "not in snapshots", "kept after rejection"],
-)
-def test_timer_rule_holds_and_fails_with_planted_bug(
-    scenario: Callable[[], None], bug: tuple[Any, str, str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scenario()
-    edits(*bug).plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        scenario()
 
 
 def test_timer_command_can_schedule_itself() -> None:

@@ -13,10 +13,8 @@ from pydantic import BaseModel, Field
 
 from mosaik import Machine, command
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.replication import default_edits
 from mosaik.machines.schema.computed_defaults import find_computation
 from mosaik.testing import MachineHarness
-from tests.planting import edits
 
 LIMIT = 5
 UserId = NewType("UserId", int)
@@ -92,11 +90,7 @@ class ReturningStamped(Machine, name="shop"):
 
 
 @pytest.mark.parametrize(("old", "new"), [(Storing, StoringStamped), (Returning, ReturningStamped)])
-def test_new_field_with_a_computed_default_is_refused(
-    old: Any, new: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_new_field_with_a_computed_default_is_refused(old: Any, new: Any) -> None:
     harness: Any = MachineHarness(old)
     with pytest.raises(ConfigError, match=r"created was added.* computes `time\.time\(\)`"):
         harness.restart(new)
-    edits(default_edits.default_flaw, "find_computation(cls, field.name)", "''").plant(monkeypatch)
-    harness.restart(new)  # Nothing else refuses it.

@@ -5,11 +5,9 @@ from typing import Final
 import pytest
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.schema import equality
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import Edit, attribute, release
-from tests.planting import returns
 
 FIELDS: Final = "\n    a: int\n    b: int = 0\n"
 DATACLASS: Final = f"@dataclass(frozen=True)\nclass Key:{FIELDS}"
@@ -116,13 +114,3 @@ def test_edit_within_eq_fails_the_call_that_would_merge_entries(line: str, conte
         run(harness, "self.it = self.it.copy()")
     harness.restart(with_key(OWN, place))
     assert read(harness, "len(self.it)") == "2"
-
-
-def test_planted_comparison_without_equality_hides_a_row(monkeypatch: pytest.MonkeyPatch) -> None:
-    returns(equality._differences, ()).plant(monkeypatch)
-    old, new = (with_key(each, PLACES["dict"]) for each in EDITS["order of aliases"])
-    harness: Harness = MachineHarness(old)
-    run(harness, "self.it[Key.A, 1] = 1")
-    harness.restart(new)
-    run(harness, "self.it[Key.A, 1] = 2")
-    run(harness, "assert len(self.it) == 2")

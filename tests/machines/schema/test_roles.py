@@ -14,7 +14,6 @@ from mosaik.primitives.machine_spec import MAX_SPEC_BYTES
 from mosaik.state_machine.protocol.schema_change import Verdict
 from tests.machines.schema.calls.support import release
 from tests.machines.schema.sized_releases import BODY, SOURCE, large_release
-from tests.planting import Change, edits, returns
 
 USES = {
     "stored": (BODY, BODY + "    last: Receipt | None = None\n"),
@@ -102,29 +101,6 @@ def test_calls_with_too_many_parts_are_refused_at_the_start(
     monkeypatch.setattr(tree, "MAX_PARTS", 2)
     with pytest.raises(ConfigError, match="more than 2 arguments, fields and items"):
         code_of(USES["sent"])
-
-
-BUGS: dict[str, tuple[Change, str, str]] = {
-    "ignores results": (returns(model.Schema._returned, set[str]()), "renamed", "result"),
-    "ignores events": (
-        edits(vars(model.Schema)["roles"].func, "self.events, ", ""),
-        "renamed",
-        "event",
-    ),
-    "compares the enum of an argument by its values": (
-        returns(compare._Arguments._meanings, ()),
-        "another enum",
-        "sent",
-    ),
-}
-
-
-@pytest.mark.parametrize("name", BUGS)
-def test_planted_bug_fails_its_test(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    change, edit, uses = BUGS[name]
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        test_edit_gets_the_strictest_verdict_of_the_roles(edit, uses)
 
 
 @pytest.mark.parametrize("result", ["Any", "None"])

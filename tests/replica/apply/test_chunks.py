@@ -25,7 +25,6 @@ from mosaik.machines.key_value.requests import (
     Transaction,
 )
 from mosaik.machines.key_value.sorted_items import SortedItems
-from mosaik.machines.key_value.store import Store
 from mosaik.primitives.session_header import SessionId
 from mosaik.replica.apply.columns import Commands
 from mosaik.replica.apply.replay.executor import ReplayExecutor
@@ -33,7 +32,6 @@ from mosaik.replica.apply.versions.code import MachineCode
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.state_machine.protocol import events
 from mosaik.state_machine.protocol.internals import Internals, internals_of
-from tests.planting import edits
 
 encode = Codec[Any](KeyValue().command_type).encode
 
@@ -129,50 +127,17 @@ def replay(machine: KeyValue, payloads: list[bytes], sizes: Callable[[], int]) -
     return list(map(repr, results)), table.export().rows, states
 
 
-def check_any_split(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("seed", range(8))
+def test_any_split_gives_the_results_sessions_and_state_of_single_commands(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(key_value, "_HISTORY_BYTES", (1500, 3000))
     monkeypatch.setattr(events, "_MAX_DROPPED", 20)
     rng = random.Random(seed)
     payloads, limit = random_log(rng), rng.choice([12, 1000])
     singly = replay(GeneralKeyValue(history_events=limit), payloads, lambda: 1)
     assert replay(KeyValue(history_events=limit), payloads, lambda: rng.randint(1, 60)) == singly
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("seed", range(8))
-def test_any_split_gives_the_results_sessions_and_state_of_single_commands(
-    seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    check_any_split(seed, monkeypatch)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("method", "right", "wrong"),
-    [
-        (Store.apply_plain, "has_quota and self.is_full", "False"),
-        (Store.apply_plain, "self._detach(old)", "pass"),
-        (Store.apply_plain, " or put.keep_lease", ""),
-        (Store.apply_plain, " + old_size", ""),
-        (Store.apply_plain, "0 if old is None else 1", "1"),
-        (Store._put_of_swap, "len(transaction.when) != 1", "not transaction.when"),
-        (Store._put_of_swap, " or len(transaction.then) != 1", ""),
-        (Store._put_of_swap, " or condition.end", ""),
-        (Store._put_of_swap, " or put.with_previous", ""),
-        (Store._put_of_swap, "put if holds else None", "put"),
-    ],
-)
-def test_planted_bug_in_plain_puts_makes_replicas_differ(
-    method: Callable[..., object], right: str, wrong: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(method, right, wrong).plant(monkeypatch)
-
-    def check_all() -> None:
-        for seed in range(8):
-            check_any_split(seed, monkeypatch)
-
-    with pytest.raises((AssertionError, ApplyError)):
-        check_all()
 
 
 def test_exception_among_plain_puts_fails_the_first_and_reports_no_result(

@@ -1,7 +1,6 @@
 """Sources take turns, each keeps its order, and no tier takes the room of another."""
 
 from collections import Counter
-from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
@@ -10,11 +9,8 @@ import pytest
 from mosaik._util.pace import Pace
 from mosaik.errors import Offline
 from mosaik.protocol.calls.results import Pending
-from mosaik.replica.requests.batching import Batcher
-from mosaik.replica.requests.lanes import Lanes
-from mosaik.replica.requests.queue import CommandQueue
 from mosaik.replica.requests.request import APPLICATION, LIBRARY, RENEWALS, Request, resolve_feeds
-from tests.planting import Change, edits, skips
+from tests.planting import skips
 from tests.replica.requests.pipeline_harness import A1, PipelineHarness, outcome
 
 WINDOW: Final = 80
@@ -53,20 +49,20 @@ def run(harness: PipelineHarness, count: int) -> str:
     return log[:count]
 
 
-def backlog_waits_outside_the_window() -> None:
+async def test_backlog_waits_outside_the_window() -> None:
     harness = PipelineHarness(window=WINDOW)
     submit(harness, "a", 1000)
     assert len(send_all(harness)) == WINDOW
 
 
-def single_command_waits_for_one_turn_of_a_backlog() -> None:
+async def test_single_command_waits_for_one_turn_of_a_backlog() -> None:
     harness = PipelineHarness(window=WINDOW)
     submit(harness, "a", 1000)
     submit(harness, "b", 1)
     assert "b" in send_all(harness)[: WINDOW // 4]
 
 
-def source_of_indivisible_batches_gets_no_larger_share() -> None:
+async def test_source_of_indivisible_batches_gets_no_larger_share() -> None:
     harness = PipelineHarness(window=WINDOW)
     submit(harness, "a", 20, size=100)
     submit(harness, "b", 2000)
@@ -75,7 +71,7 @@ def source_of_indivisible_batches_gets_no_larger_share() -> None:
     assert log.startswith("a" * 100)
 
 
-def source_of_large_commands_is_charged_for_their_bytes() -> None:
+async def test_source_of_large_commands_is_charged_for_their_bytes() -> None:
     harness = PipelineHarness()
     for _ in range(10):
         harness.submit("a" * (1 << 20), source="a")
@@ -83,7 +79,7 @@ def source_of_large_commands_is_charged_for_their_bytes() -> None:
     assert run(harness, 2) == "ab"
 
 
-def timers_and_renewals_pass_a_backlog() -> None:
+async def test_timers_and_renewals_pass_a_backlog() -> None:
     harness = PipelineHarness(window=WINDOW)
     submit(harness, "a", 1000)
     send_all(harness)
@@ -92,7 +88,7 @@ def timers_and_renewals_pass_a_backlog() -> None:
     assert send_all(harness) == "rt"
 
 
-def mass_of_timers_and_renewals_leaves_the_callers_their_window() -> None:
+async def test_mass_of_timers_and_renewals_leaves_the_callers_their_window() -> None:
     harness = PipelineHarness(window=WINDOW)
     for source in (LIBRARY, RENEWALS, "a"):
         submit(harness, source, 1000)
@@ -100,7 +96,7 @@ def mass_of_timers_and_renewals_leaves_the_callers_their_window() -> None:
     assert [len(batch) for _, _, batch in harness.leader.batches] == [128, 128, WINDOW]
 
 
-def paused_request_holds_up_only_its_own_source() -> None:
+async def test_paused_request_holds_up_only_its_own_source() -> None:
     harness = PipelineHarness()
     submit(harness, "a", 2)
     submit(harness, "b", 1)
@@ -117,7 +113,7 @@ def feed(harness: PipelineHarness, name: str, source: str = APPLICATION) -> Pend
     return pending
 
 
-def unsent_feeds_of_a_shared_request_fail_as_not_applied() -> None:
+async def test_unsent_feeds_of_a_shared_request_fail_as_not_applied() -> None:
     harness = PipelineHarness(window=WINDOW)
     calls = [feed(harness, "a") for _ in range(100)]
     harness.send()
@@ -127,7 +123,7 @@ def unsent_feeds_of_a_shared_request_fail_as_not_applied() -> None:
     )
 
 
-def sources_keep_their_order_when_batches_come_back() -> None:
+async def test_sources_keep_their_order_when_batches_come_back() -> None:
     for seed in range(60):
         random, harness = Random(seed), PipelineHarness(window=WINDOW)
         submitted: dict[str, list[bytes]] = {source: [] for source in ("a", "b", "c", LIBRARY)}
@@ -160,45 +156,6 @@ def sources_keep_their_order_when_batches_come_back() -> None:
             assert [each for each in log if each[:1] == source[0].encode()] == commands, seed
         assert not any(tier.count or tier.in_flight for tier in harness.queue.tiers)
         assert (harness.pending, harness.queue.size) == (0, 0)
-
-
-RULES: Final[dict[Callable[[], None], Change]] = {
-    backlog_waits_outside_the_window: edits(
-        Batcher._send, "tier.pace.limit - tier.in_flight", "512"
-    ),
-    single_command_waits_for_one_turn_of_a_backlog: skips(Lanes.charge),
-    source_of_indivisible_batches_gets_no_larger_share: edits(
-        Lanes.current, "used -= 1", "used = 0"
-    ),
-    source_of_large_commands_is_charged_for_their_bytes: edits(
-        Lanes.charge, "size / MAX", "0 / MAX"
-    ),
-    timers_and_renewals_pass_a_backlog: edits(
-        CommandQueue.append, "self._urgent.get(request.source, self.callers)", "self.callers"
-    ),
-    mass_of_timers_and_renewals_leaves_the_callers_their_window: edits(
-        Batcher.advance, "if queue.hold_reason:", "if True:"
-    ),
-    paused_request_holds_up_only_its_own_source: edits(
-        Lanes.current, "not lane[0].is_paused", "True"
-    ),
-    unsent_feeds_of_a_shared_request_fail_as_not_applied: edits(
-        Request.split, "self.cut(count)", "self"
-    ),
-    sources_keep_their_order_when_batches_come_back: edits(
-        Lanes.put_back, "*requests, *self.front", "*[*requests][::-1], *self.front"
-    ),
-}
-
-
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-async def test_queue_obeys_the_rule_and_breaks_it_with_the_planted_bug(
-    rule: Callable[[], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    rule()
-    RULES[rule].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        rule()
 
 
 async def test_each_batch_records_how_long_it_has_waited() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass, make_dataclass
+from itertools import takewhile
 from math import inf
 from typing import Any
 
@@ -38,7 +39,7 @@ from mosaik.replica.sessions.session_table import (
     Skipped,
 )
 from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
-from tests.planting import edits, returns
+from tests.planting import detection_test, replaces, returns
 
 
 class Notes(Machine, name="notes"):
@@ -258,20 +259,19 @@ def test_runs_across_sessions_agree_with_single_entries(monkeypatch: pytest.Monk
     assert all(map(runs_agree_with_single_entries, range(12)))
 
 
-@pytest.mark.parametrize(
-    ("right", "wrong"),
-    [
-        ("session.caller != caller", "False"),
-        ("expected.get(run.session, session.expected)", "session.expected"),
-        ("run.first_unanswered <= ", ""),
-        ("time_ms - SESSION_MS", "0"),
-    ],
+def _take_known(table, runs, _caller, _time_ms):
+    taken = [*takewhile(lambda run: run.session in table._sessions, runs)]
+    return taken, sum(run.count for run in taken)
+
+
+test_planted_bug_is_detected = detection_test(
+    {
+        "a repeated run is applied again": (
+            test_runs_across_sessions_agree_with_single_entries,
+            replaces(SessionTable.take_expected, _take_known),
+        ),
+    }
 )
-def test_runs_disagree_without_a_condition(
-    monkeypatch: pytest.MonkeyPatch, right: str, wrong: str
-) -> None:
-    edits(SessionTable.take_expected, right, wrong).plant(monkeypatch)
-    assert not all(map(runs_agree_with_single_entries, range(12)))
 
 
 def test_table_is_not_ahead_of_the_applied_entries_after_a_duplicate(replica: Replica) -> None:

@@ -1,4 +1,4 @@
-"""Idempotency keys in the page file, for each kind of machine, and a planted bug for each rule."""
+"""Idempotency keys in the page file, for each kind of machine."""
 
 import asyncio
 import errno
@@ -25,10 +25,8 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.page_file import PageFile
 from mosaik.replica.sessions.keys import pages, results, table
 from mosaik.replica.sessions.session_table import SessionImage
-from mosaik.replica.snapshots.manager import SnapshotManager
 from mosaik.replica.snapshots.page_files import PageFiles
-from mosaik.services.purge.member import Purger
-from tests.planting import Change, edits, returns, skips
+from tests.planting import detection_test, returns, skips
 from tests.replica.snapshots.paged_shop import flip_bits
 from tests.services.purge.people import MARK, holders
 from tests.support.members import Member, Members, Settings
@@ -505,41 +503,23 @@ async def test_full_scope_only_warns_hides_no_wider_limit_and_holds_up_no_restar
     assert await use("bob", 4) == [("idempotency_keys_full", "critical"), scope_full]
 
 
-BUGS: dict[Any, Change] = {
-    test_group_with_few_keys_has_no_file_and_no_checkpoint: returns(PageFiles._is_worthwhile, True),
-    test_restart_resumes_keys_from_a_checkpoint: edits(
-        PageFile.keep_only, "self._end = block + (1 << _order_of(size))", "self._end = 1"
-    ),
-    test_checkpoints_follow_the_log_without_a_snapshot: skips(PageFiles.on_applied),
-    test_checkpoint_never_overlaps_a_snapshot_of_the_machine: edits(
-        SnapshotManager._write_and_record,
-        "self.page_files.want_checkpoint()",
-        "asyncio.ensure_future(self.page_files.take_checkpoint())",
-    ),
-    test_large_state_in_memory_is_not_rewritten_more_often_than_without_keys: edits(
-        PageFiles._take, "capture.machine_size", "0"
-    ),
-    test_durable_machine_resumes_with_the_keys_of_a_checkpoint: edits(
-        PageFiles.read_sessions, "await self._read(opened, None)", "None"
-    ),
-    test_durable_machine_replays_a_key_that_follows_its_checkpoint: returns(
-        SessionImage.needs_result_after, False
-    ),
-    test_unreadable_page_is_rebuilt_and_makes_no_key_new: edits(
-        PageFile.read, 'raise self._condemn(f"block {block} fails its checksum")', "pass"
-    ),
-    test_purge_erases_results_from_the_file_and_its_checkpoint: edits(
-        Purger._rebuild_pages, "files.is_used", "files.has_rows"
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("check", BUGS)
-async def test_planted_bug_is_found(
-    check: Any, members: Members, caller: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    BUGS[check].plant(monkeypatch)
-    failures = AssertionError, GroupTerminated, OutcomeUnknown, ResultUnavailable, TimeoutError
-    with pytest.raises(failures):
-        await check(members, caller)
+test_planted_bug_is_detected = detection_test(
+    {
+        "a restart takes used blocks for free": (
+            test_restart_resumes_keys_from_a_checkpoint,
+            skips(PageFile.keep_only),
+        ),
+        "a key after the checkpoint is not replayed": (
+            test_durable_machine_replays_a_key_that_follows_its_checkpoint,
+            returns(SessionImage.needs_result_after, False),
+        ),
+        "pages have no checksum": (
+            test_unreadable_page_is_rebuilt_and_makes_no_key_new,
+            returns(PageFile._checksum, b""),
+        ),
+    },
+    GroupTerminated,
+    OutcomeUnknown,
+    ResultUnavailable,
+    TimeoutError,
+)

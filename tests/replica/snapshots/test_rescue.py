@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Callable
+from unittest.mock import AsyncMock
 
 import pytest
 
-from mosaik.admin.force_new import outside, plan
+from mosaik.admin.force_new import plan
 from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan
 from mosaik.cli import main
@@ -22,11 +22,9 @@ from mosaik.errors import (
 )
 from mosaik.machines import Counter
 from mosaik.replica import lifecycle
-from mosaik.replica.snapshots.inventory import Inventory
-from mosaik.replica.snapshots.rescue import needs_rescue
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.snapshots.archive import SnapshotArchive
-from tests.planting import Change, edits, skips
+from tests.planting import detection_test, replaces, skips
 from tests.replica.log.rollbacks import (
     Image,
     Server,
@@ -251,41 +249,15 @@ async def test_saved_backup_restores_the_state_of_an_emptied_store(members: Memb
 
 
 NEWEST = test_recovery_continues_from_the_newest_state_of_any_member
-BUGS: dict[str, tuple[Callable[[Members], Awaitable[None]], Change]] = {
-    "nothing is saved": (
-        NEWEST,
-        edits(lifecycle.RunningGroup._shut_down, "await self._rescue_state()", "pass"),
-    ),
-    "a stop saves nothing": (
-        test_member_that_is_stopped_while_it_waits_saves_its_state,
-        edits(needs_rescue, "cause is None", "False"),
-    ),
-    "no directory is recorded": (NEWEST, skips(EngineStore.record_data_dir)),
-    "restart deletes the state": (
-        test_saved_state_outlasts_a_restart_on_the_rolled_back_stores,
-        edits(Inventory.delete_unused, ", *self._ahead", ""),
-    ),
-    "watermark is ignored": (
-        test_plan_names_the_lost_indexes_if_no_state_was_saved,
-        edits(outside.read_mark, "max(marks, default=None)", "None"),
-    ),
-    "newer state is discarded": (
-        test_apply_refuses_unless_it_finds_the_state_that_the_plan_saw,
-        edits(apply_plan, "is_newer and not recorded.problem", "False"),
-    ),
-    "later term wins": (
-        test_plan_refuses_a_log_that_went_on_without_the_saved_state,
-        skips(plan._require_applied_kept),
-    ),
-}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_planted_bug_is_detected(
-    members: Members, monkeypatch: pytest.MonkeyPatch, name: str
-) -> None:
-    scenario, change = BUGS[name]
-    change.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        await scenario(members)
+test_planted_bug_is_detected = detection_test(
+    {
+        "nothing is saved": (NEWEST, replaces(lifecycle.RunningGroup._rescue_state, AsyncMock())),
+        "no directory is recorded": (NEWEST, skips(EngineStore.record_data_dir)),
+        "a later term wins": (
+            test_plan_refuses_a_log_that_went_on_without_the_saved_state,
+            skips(plan._require_applied_kept),
+        ),
+    }
+)

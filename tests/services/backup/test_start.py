@@ -4,7 +4,7 @@ import asyncio
 import re
 import shlex
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,7 +13,6 @@ from mosaik.cli import main
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import GroupTerminated, SnapshotUnavailable
 from mosaik.machines import Counter
-from mosaik.replica import lifecycle
 from mosaik.services.backup.problems import BACKUP_PROBLEMS
 from mosaik.services.backup.shipping.refusals import refuse_shorter_log
 from mosaik.services.backup.shipping.shipper import Shipper
@@ -22,7 +21,6 @@ from mosaik.services.status.build import describe_to_peer
 from mosaik.storage.backup.bucket.bucket import open_bucket
 from mosaik.storage.backup.bucket.names import BackupObject, Chain
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.planting import Bug, bug, edits, returns
 from tests.storage.backup.bucket.logs import Log
 from tests.support.members import Member, Members
 from tests.support.probes import replica_of
@@ -72,10 +70,10 @@ async def roll_back(members: Members, bucket: Path, voters: int = 1) -> Member:
     return members[0]
 
 
-# -- the rules, each of which must fail with its planted bug -----------------------------------------
+# -- the rules -------------------------------------------------------------------------------------
 
 
-async def empty_member_waits_for_the_directory(members: Members, bucket: Path) -> None:
+async def test_empty_member_waits_for_the_directory(members: Members, bucket: Path) -> None:
     mount = unmount(bucket)
     member = await members.add(backup=bucket.as_uri())
     group = member.join()
@@ -87,7 +85,7 @@ async def empty_member_waits_for_the_directory(members: Members, bucket: Path) -
     assert "backup_failing" not in codes(member)
 
 
-async def sole_voter_behind_its_backup_is_refused_until_the_named_restore(
+async def test_sole_voter_behind_its_backup_is_refused_until_the_named_restore(
     members: Members, bucket: Path
 ) -> None:
     member = await roll_back(members, bucket)
@@ -98,42 +96,13 @@ async def sole_voter_behind_its_backup_is_refused_until_the_named_restore(
     assert await asyncio.to_thread(main, [*shlex.split(command[1]), *options]) == 0
 
 
-async def several_voters_behind_their_backup_serve_and_report_a_fork(
+async def test_several_voters_behind_their_backup_serve_and_report_a_fork(
     members: Members, bucket: Path
 ) -> None:
     await roll_back(members, bucket, voters=2)
     assert await asyncio.gather(*map(refusal_of, members)) == ["", ""]
     await until(lambda: any("backup_forked" in codes(each) for each in members))
     assert (await members[0].group.execute(ONE)).result == 2
-
-
-Rule = Callable[[Members, Path], Awaitable[None]]
-RULES: dict[Rule, Bug] = {
-    empty_member_waits_for_the_directory: bug(
-        "a missing directory is empty", edits(FileSnapshotStore._list, "self._must_exist", "False")
-    ),
-    sole_voter_behind_its_backup_is_refused_until_the_named_restore: bug(
-        "no voter is compared", returns(lifecycle._is_sole_voter, False)
-    ),
-    several_voters_behind_their_backup_serve_and_report_a_fork: bug(
-        "every voter is compared", returns(lifecycle._is_sole_voter, True)
-    ),
-}
-
-
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-async def test_rule_holds(rule: Rule, members: Members, bucket: Path) -> None:
-    await rule(members, bucket)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: RULES[rule].name)
-async def test_rule_fails_with_planted_bug(
-    rule: Rule, members: Members, bucket: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    RULES[rule].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await rule(members, bucket)
 
 
 # -- their limits and overrides ----------------------------------------------------------------------

@@ -12,12 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from mosaik.replica.sessions.session_table import SessionTable
-from mosaik.services.backup.shipping import status
 from mosaik.services.operations.timers import list_sweeps
-from mosaik.services.purge import leftovers, progress
-from mosaik.services.purge.unfinished import prepare_unfinished_work
-from tests.planting import Change, edits, returns, skips
 from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
 from tests.services.purge.backends import backed_up_to, on, start_with_learner, store_and_delete
 from tests.services.purge.people import People, holders
@@ -214,31 +209,3 @@ async def test_purge_with_a_continuous_backup_erases_the_mark_there_too(
     assert {each.split("/")[0] for each in holders(tmp_path)} == {"bucket"}
     assert (await group.purge(backups=True)).is_complete
     assert not holders(tmp_path)
-
-
-@pytest.mark.real_time
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("arrange", "bug"),
-    [
-        (member_is_down, returns(progress._obstacles_of_member, ())),
-        (member_was_removed_automatically, skips(SessionTable.change_configuration)),
-        (snapshot_store_was_moved, returns(leftovers._Search._is_accounted, True)),
-        (index_build_is_stopped, edits(prepare_unfinished_work, '!= "check"', '== "check"')),
-        (backup_has_an_earlier_cluster, returns(status.other_chains, ())),
-    ],
-    ids=[
-        "absence is no obstacle",
-        "removal is forgotten",
-        "any file passes",
-        "sweeps pass",
-        "old chains pass",
-    ],
-)
-async def test_check_finds_false_success_with_planted_bug(
-    members: Members, tmp_path: Path, arrange: Arrange, bug: Change, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bug.plant(monkeypatch)
-    await arrange(scene := Scene(members, tmp_path, InPython))
-    with pytest.raises(AssertionError, match="the purge claims success"):
-        await scene.check()

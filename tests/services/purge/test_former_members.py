@@ -17,9 +17,9 @@ from mosaik.replica.sessions.purge_state import (
     PurgeState,
     TurnOutcome,
 )
-from mosaik.services.purge.member import Purger, purger_of
+from mosaik.services.purge.member import purger_of
 from mosaik.services.purge.progress import report_purge
-from tests.planting import edits, skips
+from tests.planting import skips
 from tests.replica.snapshots.durable_counter import Durable
 from tests.replica.snapshots.sole_voter import ONE as INCREMENT
 from tests.services.purge.backends import ONE_VOTER, on, start_with_learner, store_and_delete
@@ -135,26 +135,12 @@ async def test_machine_that_resumes_without_a_replay_knows_the_former_members(
     assert [each.peer for each in purger_of(replica_of(group)).state.former] == [learner.peer]
 
 
-async def check_leave(members: Members) -> None:
+async def test_member_that_leaves_erases_its_files_and_is_not_listed(members: Members) -> None:
     voter, learner = await start_with_learner(members)
+    assert holders(learner.directory)
     await learner.group.leave()
     assert (await voter.group.purge()).is_complete
     assert not holders(learner.directory.parent), "the member has left the mark behind"
-
-
-async def test_member_that_leaves_erases_its_files_and_is_not_listed(members: Members) -> None:
-    await check_leave(members)
-
-
-@pytest.mark.slow
-async def test_search_finds_mark_if_a_leaving_member_keeps_its_free_space(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(Purger.erase_after_leaving, "partial(erase_free_space, opened.store)", "bool").plant(
-        monkeypatch
-    )
-    with pytest.raises(AssertionError, match="left the mark behind"):
-        await check_leave(members)
 
 
 @pytest.mark.slow

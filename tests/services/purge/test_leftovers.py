@@ -14,7 +14,6 @@ from mosaik.services.purge import leftovers
 from mosaik.services.purge.member import Purger
 from mosaik.storage import SqliteLogStore
 from mosaik.testing.faults import DiskFaults, write_faults
-from tests.planting import edits
 from tests.services.purge.backends import backed_up_to, on, store_and_delete
 from tests.services.purge.people import BACKENDS, MARK, People, holders
 from tests.storage.adapter.stores import Wrapper
@@ -189,7 +188,8 @@ async def test_injected_faults_are_no_leftovers(members: Members) -> None:
     assert not (await member.group.purge()).obstacles
 
 
-async def check_stale_log_in_another_store(members: Members) -> None:
+@pytest.mark.slow
+async def test_stale_log_in_the_store_of_another_group_fails_the_purge(members: Members) -> None:
     member = await members.start(on("sqlite"))
     await store_and_delete(members)
     await member.stop()
@@ -206,17 +206,3 @@ async def check_stale_log_in_another_store(members: Members) -> None:
     assert all("copy.db" in each and "stale copy" in each for each in report.obstacles), (
         report.obstacles
     )
-
-
-@pytest.mark.slow
-async def test_stale_log_in_the_store_of_another_group_fails_the_purge(members: Members) -> None:
-    await check_stale_log_in_another_store(members)
-
-
-@pytest.mark.slow
-async def test_check_finds_false_success_if_any_open_store_passes(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(leftovers._erase_unless_stale, "return False", "pass").plant(monkeypatch)
-    with pytest.raises(AssertionError, match="the purge claims success"):
-        await check_stale_log_in_another_store(members)

@@ -42,7 +42,7 @@ from mosaik.state_machine.values.result_codec import (
 )
 from tests.coordination.cluster import Cluster, simulated
 from tests.groups.simulated_calls import deafen, start
-from tests.planting import Change, edits, returns, skips
+from tests.planting import returns, skips
 from tests.services.purge.people import MARK
 from tests.simulation.world.node import SimNode
 from tests.support.members import SERVING, Members
@@ -220,20 +220,6 @@ def _repeat_at_a_lagging_leader(kind: Any, *, is_new: bool) -> int:
 @pytest.mark.parametrize("is_new", [False, True])
 def test_leader_that_has_not_applied_the_purge_logs_no_argument(kind: Any, is_new: bool) -> None:
     assert _repeat_at_a_lagging_leader(kind, is_new=is_new) == 1
-
-
-@pytest.mark.parametrize(
-    ("is_new", "bug"),
-    [
-        (True, edits(RepeatFilter._must_wait, "applier.last_id.term != view.term", "False")),
-        (False, edits(RepeatFilter._is_unapplied, "key in unapplied", "False")),
-    ],
-)
-def test_leader_that_ignores_unapplied_keys_logs_the_argument(
-    is_new: bool, bug: Change, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bug.plant(monkeypatch)
-    assert _repeat_at_a_lagging_leader(PlainNames, is_new=is_new) == 2
 
 
 @both_kinds

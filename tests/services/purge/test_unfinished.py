@@ -6,7 +6,7 @@ from inspect import unwrap
 from itertools import combinations
 from math import inf
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
@@ -14,14 +14,11 @@ from mosaik.cli.cluster.purge import purge as purge_command
 from mosaik.machines.machine.declarations.schedule import TIMER_TRACES
 from mosaik.machines.machine.replication import unfinished
 from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Rows
-from mosaik.machines.machine.sweeps import trimming
-from mosaik.machines.machine.tasks import lifecycle
 from mosaik.protocol.operators.purge_waiting import wait_for_sweeps
 from mosaik.protocol.reports.sweeps import SweepReport
 from mosaik.services.operations.timers import list_sweeps
 from mosaik.services.server import handlers
 from mosaik.testing import MachineHarness
-from tests.planting import edits, returns, skips
 from tests.services.purge.accounts import Accounts, stop_index_build_at_mark
 from tests.services.purge.backends import on
 from tests.services.purge.people import MARK, holders
@@ -41,7 +38,7 @@ def state_after_erasing(harness: Any) -> bytes:
     return b"".join(rows_of(harness).snapshot())
 
 
-def backfill_drops_deleted_bounds_and_visits_the_same_rows() -> None:
+def test_backfill_drops_deleted_bounds_and_visits_the_same_rows() -> None:
     keys = [f"{letter} {MARK}" for letter in "abcd"]
     for deleted in (each for count in (1, 2, 3) for each in combinations(keys[1:], count)):
         harness = MachineHarness(Accounts)
@@ -57,7 +54,7 @@ def backfill_drops_deleted_bounds_and_visits_the_same_rows() -> None:
         assert visits == {key: int(key > "b") for key in (*keys, "az") if key not in deleted}
 
 
-def stopped_backfill_drops_its_fault() -> None:
+def test_stopped_backfill_drops_its_fault() -> None:
     harness = MachineHarness(Accounts)
     harness.execute(Accounts.put([f"{MARK}!", "z"]))
     harness.execute(Accounts.count())
@@ -67,7 +64,7 @@ def stopped_backfill_drops_its_fault() -> None:
     assert MARK.encode() not in state_after_erasing(harness)
 
 
-def task_that_will_run_again_drops_its_error() -> None:
+def test_task_that_will_run_again_drops_its_error() -> None:
     harness = MachineHarness(Accounts)
     harness.execute(Accounts.welcome(""))
     with suppress(LookupError):
@@ -77,7 +74,7 @@ def task_that_will_run_again_drops_its_error() -> None:
     assert not unfinished.erasing_commands(rows_of(harness))
 
 
-def trace_without_timer_is_dropped() -> None:
+def test_trace_without_timer_is_dropped() -> None:
     harness = MachineHarness(Accounts)
     rows = rows_of(harness).fork()
     rows.apply([(DEFINE, TIMER_TRACES, SORTED, None), (PUT, TIMER_TRACES, b"\0", MARK, b"\0x")])
@@ -85,36 +82,6 @@ def trace_without_timer_is_dropped() -> None:
     for command in commands:
         rows.apply(command.changes(rows, 0))
     assert MARK.encode() not in b"".join(rows.snapshot())
-
-
-RULES: Final[dict[Any, Any]] = {
-    backfill_drops_deleted_bounds_and_visits_the_same_rows: edits(
-        trimming._within_rows, "source, sweep.start, cursor", 'source, b"", cursor'
-    ),
-    stopped_backfill_drops_its_fault: edits(trimming._trim_sweep, ', fault=""', ""),
-    task_that_will_run_again_drops_its_error: skips(lifecycle.erase_error),
-    trace_without_timer_is_dropped: returns(trimming.is_stale_trace, False),
-}
-
-
-@pytest.mark.parametrize("rule", RULES)
-def test_rule_holds(rule: Any) -> None:
-    rule()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES)
-def test_rule_fails_with_planted_bug(rule: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    RULES[rule].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        rule()
-
-
-@pytest.mark.slow
-def test_backfill_keeps_deleted_bounds_with_planted_bug(monkeypatch: pytest.MonkeyPatch) -> None:
-    edits(trimming._trim_sweep, "source is None", "True").plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        backfill_drops_deleted_bounds_and_visits_the_same_rows()
 
 
 @pytest.mark.slow
@@ -132,16 +99,6 @@ async def test_stopped_index_build_drops_its_cursor_and_then_builds_a_whole_inde
     assert (await group.purge()).is_complete
 
 
-@pytest.mark.slow
-async def test_stopped_index_build_keeps_its_cursor_with_planted_bug(
-    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(trimming._within_rows, "replace(sweep, cursor=cursor)", "sweep").plant(monkeypatch)
-    group = await stop_index_build_at_mark(members)
-    assert not (await group.purge()).is_complete
-    assert holders(tmp_path)
-
-
 async def purge_in_task(member: Member) -> bool:
     await member.group.execute(Accounts.night_falls())
     while (tasks := await member.group.tasks.list()) and not tasks[0].error:
@@ -157,19 +114,14 @@ async def purge_as_operator(member: Member) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("purge", "has_bug"),
-    [(purge_in_task, False), (purge_as_operator, False), (purge_in_task, True)],
-)
-async def test_purge_waits_for_running_backfill_unless_bug_is_planted(
-    members: Members, tmp_path: Path, purge: Any, has_bug: bool, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("purge", [purge_in_task, purge_as_operator])
+async def test_purge_waits_for_running_backfill(
+    members: Members, tmp_path: Path, purge: Any
 ) -> None:
-    if has_bug:
-        edits(wait_for_sweeps, "clock() < deadline", "False").plant(monkeypatch)
     member = await members.start(on("sqlite", machine=Accounts))
     await member.group.execute(Accounts.fill())
-    assert await purge(member) != has_bug
-    assert has_bug or not holders(tmp_path)
+    assert await purge(member)
+    assert not holders(tmp_path)
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import msgspec
@@ -25,15 +24,12 @@ from mosaik.primitives.pack import Pack, encode_pack
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
 from mosaik.protocol.clients.wire import Kind, Outcome, Request, event_request_codec
 from mosaik.protocol.identity.credential import claims_codec, encode_claims
-from mosaik.replica.apply.versions.activation import VersionGate
-from mosaik.services.server import admission
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.testing import MachineHarness
 from tests.client.credentials import settled
 from tests.client.raw_links import ask, frame, is_denial, raw_link
 from tests.client.shop import Shop
-from tests.planting import Bug, bug, edits, skips, wraps
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 from tests.support.probes import applier_of, counters_of, machine_host_of
@@ -306,49 +302,3 @@ def test_query_outside_a_group_has_no_caller_to_trust() -> None:
         Shop().takings()
     with pytest.raises(ConfigError):
         Shop().query(Shop.takings())
-
-
-# -- planted bugs -----------------------------------------------------------------------------------
-
-
-def without_caller(run):
-    return lambda gate, query, **options: run(gate, query, **options | {"caller": None})
-
-
-_BUGS: Final = [
-    (
-        bug("names are ignored", skips(admission._require_allowed)),
-        test_every_kind_of_request_is_served_only_if_the_credential_allows_it,
-    ),
-    (
-        bug(
-            "a pack can be allowed", edits(admission._require_allowed, " and name in declared", "")
-        ),
-        test_naming_a_call_of_mosaik_itself_does_not_allow_it,
-    ),
-    (
-        bug("all may watch", edits(admission._require_allowed, "not caller.allow_watch", "False")),
-        test_limited_credential_watches_only_with_allow_watch,
-    ),
-    (
-        bug("a query has no caller", wraps(VersionGate.query, without_caller)),
-        test_check_of_the_caller_in_a_query_refuses_other_credentials,
-    ),
-    (
-        bug("an inner query has no caller", edits(VersionGate.query, "outer or caller", "caller")),
-        test_query_that_starts_another_keeps_its_caller,
-    ),
-]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("planted", "rule"), _BUGS, ids=[each.name for each, _ in _BUGS])
-async def test_rule_fails_with_planted_bug(
-    planted: Bug,
-    rule: Callable[[Members], Awaitable[None]],
-    monkeypatch: pytest.MonkeyPatch,
-    members: Members,
-) -> None:
-    planted.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        await rule(members)

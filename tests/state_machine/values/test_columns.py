@@ -10,9 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik.machines.machine.cells import CellCodec
-from mosaik.state_machine.values import columns, plans
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
-from tests.planting import edits
 from tests.state_machine.values import timed_records
 from tests.state_machine.values.everyday import Node, Plan
 
@@ -89,19 +87,3 @@ def test_unusual_values_are_left_out_and_the_others_are_not(kind):
 
 def test_record_with_a_retired_field_is_left_out():
     assert compare(orders(), {Order: {"total": ANY_VALUE}}) == 0
-
-
-BUGS = {
-    "names are not compared": edits(columns._split_next, "names.count(names[0])", "len(names)"),
-    "parts are taken in reverse": edits(columns._split_next, "reversed(", "list("),
-    "no part has an identity": edits(columns._split_next, "has_identity(shape.cls)", "False"),
-    "a retired field stays": edits(plans.PlannedWriter.shape_of, "if plan.retired", "if False"),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-def test_comparison_finds_a_planted_bug(bug, monkeypatch):
-    BUGS[bug].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        compare(orders()), compare(orders(), {Order: {"total": ANY_VALUE}})

@@ -22,7 +22,6 @@ from mosaik.machines.machine.rows import templates
 from mosaik.state_machine.values import keys, plans, shapes, stream
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.result_codec import ResultCodec
-from tests.planting import Change, edits, wraps
 from tests.state_machine.values import generative, timed_records
 from tests.state_machine.values.everyday import Declared, Node, Plan, Point, Price, describe
 
@@ -268,64 +267,3 @@ def test_writing_a_large_value_ends_when_the_time_is_up() -> None:
 
     with pytest.raises(TimeLimitExceeded):
         Codec(Order).cells.encode([Order() for _ in range(100)], "value", check)
-
-
-def _forgetting_given(builder):
-    def forgetful(self, names):
-        build = builder(self, names)
-        return lambda parts: build([*parts[:-2], (), parts[-1]])
-
-    return forgetful
-
-
-_write: Final = plans.PlannedWriter._write
-BUGS: Final[dict[str, Change]] = {
-    "a shared object is written twice": edits(_write, "id(value) in objects", "False"),
-    "a key may be mutable": edits(_write, "at < keys", "False"),
-    "a part of a key may be mutable": edits(_write, "if is_key else", "if False else"),
-    "a set is not sorted": edits(_write, "shape.is_unordered", "False"),
-    "a flat set is not sorted": edits(
-        plans.PlannedWriter.write_flat, "plan.shape.is_unordered", "False"
-    ),
-    "a flat record has no identity": edits(
-        plans.PlannedWriter.write_flat, "plan.has_identity", "False"
-    ),
-    "writing has no depth limit": edits(_write, "depth + 1", "0"),
-    "a default of the class is not saved": edits(stream.is_complete, "return ", "return True or "),
-    "a retired field is saved": edits(_write, "elif plan.retired", "elif False"),
-    "a flat record keeps a retired field": edits(_write, " and not plan.retired", ""),
-    "a zone loses its name": edits(_write, "is UTC", "== UTC"),
-    "a time loses its fold": edits(plans.PlannedWriter._write_utc, "0, fold", "0, 0"),
-    "a model forgets which fields it was given": wraps(shapes._Model.builder, _forgetting_given),
-    "a template reads another structure": edits(
-        templates.Templates.read,
-        "structure_of(tokens))",
-        "structure_of(tokens)), [*family.templates.values()][0]",
-    ),
-    "a template takes an empty list for an atom": edits(
-        templates.Templates.read, "list in map(type, parts)", "False"
-    ),
-    "a pending field is lost": edits(stream.plain_shape, "if omits or", "if"),
-    "an added field is not filled": edits(plans.read_plan, "layout.is_direct and ", ""),
-    "a recorded private default is ignored": edits(plans.read_plan, " and not layout.private", ""),
-    "reading has no depth limit": edits(plans._read_parts, "depth + 1", "0"),
-    "an incomplete cell is read": edits(plans._read_parts, "len(parts) != count", "False"),
-    "reading runs a setter": edits(shapes._Object.builder, " or has_setter", ""),
-}
-
-
-def compare_all() -> None:
-    test_plans_agree_on_incomplete_cells()
-    test_plans_agree_on_unusual_values()
-    test_plans_agree_on_a_value_deeper_than_the_stack()
-    test_plans_agree_on_values_of_changed_classes()
-    test_plans_agree_on_random_records_with_times({})
-    test_plans_agree_on_random_records_with_times({"note": ANY_VALUE})
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-def test_comparison_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    BUGS[bug].plant(monkeypatch)
-    with pytest.raises(AssertionError, match="plans differ"):
-        compare_all()

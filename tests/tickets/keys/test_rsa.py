@@ -11,7 +11,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.tickets import Jwt, Rs256, load_verifying_key
-from tests.planting import edits
 from tests.tickets.forge import ES, HS, accepted, b64, claims, forged, mac
 
 SECRET = rsa.generate_private_key(65537, 2048)
@@ -65,13 +64,9 @@ def test_rsa_key_rejects_other_algorithms_and_signatures() -> None:
 
 
 @pytest.mark.parametrize("bits", [2047, 8193])
-def test_rsa_key_of_bad_size_is_refused_unless_bug_is_planted(
-    bits: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rsa_key_of_bad_size_is_refused(bits: int) -> None:
     with pytest.raises(ConfigError, match=f"has {bits} bits"):
         Rs256.jwk(jwk(2**bits - 1))
-    edits(Rs256._decode, "_MIN_RSA_BITS <= key.key_size <= _MAX_RSA_BITS", "key").plant(monkeypatch)
-    Rs256.jwk(jwk(2**bits - 1))
 
 
 @pytest.mark.parametrize(

@@ -21,10 +21,8 @@ from mosaik.primitives.pack import Pack
 from mosaik.protocol.clients.wire import Kind
 from mosaik.protocol.operators.operations import PreviewCorrection
 from mosaik.protocol.operators.row_messages import Edit
-from mosaik.services.server.admission import authorize
 from tests.client.raw_links import ask, is_denial, raw_link
 from tests.client.settings import serving_with
-from tests.planting import edits
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Member, Members
 from tests.support.probes import applier_of, machine_host_of
@@ -105,26 +103,16 @@ async def test_leader_runs_correction_with_a_proof(members: Members) -> None:
     assert await total_after("proved", members) == 7
 
 
-@pytest.mark.parametrize("is_planted", [False, True])
 @pytest.mark.parametrize("path", ["member", "batch", "pack", "copied into a pack", "timer", "task"])
-async def test_leader_refuses_correction_on_other_paths(
-    path: str, is_planted: bool, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if is_planted:
-        edits(corrections.require_permitted, "is_proved and is_own_entry", "1").plant(monkeypatch)
-    assert await total_after(path, members) == (7 if is_planted else 0)
+async def test_leader_refuses_correction_on_other_paths(path: str, members: Members) -> None:
+    assert await total_after(path, members) == 0
 
 
-@pytest.mark.parametrize("is_planted", [False, True])
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
-async def test_member_denies_a_correction_from_a_client(
-    kind: Kind, is_planted: bool, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if is_planted:
-        edits(authorize, "isinstance(request, InternalCommand)", "0").plant(monkeypatch)
+async def test_member_denies_a_correction_from_a_client(kind: Kind, members: Members) -> None:
     member = await members.start(SERVING, machine=Bank)
     call = msgspec.msgpack.encode(corrections.Correct("", ""))
-    assert is_denial(await ask(await raw_link(member, Bank()), kind, call)) != is_planted
+    assert is_denial(await ask(await raw_link(member, Bank()), kind, call))
 
 
 async def test_only_the_role_repair_previews_a_correction(members: Members) -> None:

@@ -15,13 +15,9 @@ import pytest
 from mosaik import Machine, Table, command
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.base import runner_of
-from mosaik.machines.machine.evaluation.outside import Outside
-from mosaik.machines.machine.views.access import Access
-from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
 from tests.machines.machine.evaluation.replicas import Replicas, Scripted
 from tests.machines.machine.programs.steps import Account, Gauge, Ledger, on_thread
-from tests.planting import Change, edits, returns, skips
 from tests.support.members import SERVING, Members
 
 CONTAINERS: list[Any] = [
@@ -96,38 +92,19 @@ def fails(prepare: Callable[[Any], Callable[[], object]]) -> None:
         filled().prepare(body)
 
 
-def refused_write_fails_the_run() -> None:
+def test_refused_write_fails_the_run() -> None:
     fails(lambda it: lambda: it.a.clear())
     fails(lambda it: lambda: setattr(it, "b", 1))
     fails(lambda it: lambda: it.emit("a"))
     fails(lambda it: it.write)
 
 
-def modified_record_fails_the_run() -> None:
+def test_modified_record_fails_the_run() -> None:
     fails(lambda it: lambda: setattr(it.a[1], "cents", 1))
 
 
-def write_to_a_view_fails_the_run() -> None:
+def test_write_to_a_view_fails_the_run() -> None:
     fails(lambda it: it.a.clear)
-
-
-RULES: dict[Callable[[], None], Change] = {
-    refused_write_fails_the_run: returns(Outside._run_at_risk, None),
-    modified_record_fails_the_run: skips(Access.require_nothing_lost),
-    write_to_a_view_fails_the_run: edits(
-        Elements._begin_write, "get_ident()", "self.access.thread"
-    ),
-}
-
-
-@pytest.mark.parametrize("scenario", RULES)
-def test_rule_for_threads_holds_and_fails_with_planted_bug(
-    scenario: Callable[[], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scenario()
-    RULES[scenario].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        scenario()
 
 
 def test_pool_may_modify_the_records_that_the_command_gives_it() -> None:

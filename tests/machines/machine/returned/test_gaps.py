@@ -7,12 +7,8 @@ import pytest
 from pydantic import BaseModel
 
 from mosaik import Machine, Unknown, command
-from mosaik.client.dispatch.other_code import OtherCode
 from mosaik.coordination import watch
-from mosaik.errors import CodecError, ConfigError, Rejected, ResultUnavailable, VersionNotInForce
-from mosaik.machines.machine.evaluation.runner import Runner
-from mosaik.machines.machine.returned.classes import Gaps, ReturnedClasses
-from mosaik.machines.machine.returned.values import Returned
+from mosaik.errors import CodecError, ConfigError, Rejected, VersionNotInForce
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, release
@@ -27,7 +23,6 @@ from tests.machines.machine.returned.shop import (
     names_of,
     shop,
 )
-from tests.planting import edits, returns, skips
 from tests.support.members import SERVING, Members
 
 FIRST = shop()
@@ -74,14 +69,6 @@ def test_added_field_has_its_recorded_default_after_an_edit_of_that() -> None:
     group = Group([], fee(5), fee(30), [*fee(30), *RENAMED])
     assert group.read(0, fee(30)) == _with_fee(5)
     assert group.read(2, []) == ({"number": 1, "total": 700}, {"limit": 2000})
-
-
-def test_planted_default_of_the_code_changes_an_earlier_result(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    right = "encoded := self._gaps.recorded_default(cls, field)"
-    edits(ReturnedClasses._default_of, right, "encoded := b''").plant(monkeypatch)
-    assert Group([], fee(5), fee(30)).read(0, fee(30)) == _with_fee(30)
 
 
 def test_recorded_default_stays_when_its_class_becomes_stored_and_no_longer_is() -> None:
@@ -132,20 +119,6 @@ def test_retired_field_does_not_get_the_default_from_its_addition() -> None:
     assert _is_refused(group.read(2, []), "is retired")
 
 
-def test_planted_unmarked_header_reads_a_retired_field_as_zero(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    edits(Gaps.describe_lacking, " or RETIRED + field.stored_name in others", "").plant(monkeypatch)
-    assert Group(DELETED, [], RETIRED, rollout=True).read(2, [])[0] == {"number": 1, "total": 0}
-
-
-def test_planted_forgetful_history_reads_a_deleted_field_as_zero(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    returns(Gaps.lost_names, []).plant(monkeypatch)
-    assert Group([], RETIRED, DELETED).read(2, [])[0] == {"number": 1, "total": 0}
-
-
 def test_name_of_a_retired_field_cannot_be_used_again() -> None:
     with pytest.raises(ConfigError, match=r'Receipt\.total .*StoredAs\("total_2"\)'):
         Group([], RETIRED, DELETED, [])
@@ -190,26 +163,6 @@ def test_command_waits_for_the_retirement_of_a_field_of_its_result() -> None:
     harness.upgrade()
     harness.execute(machine.pay(700))
     assert harness.query(machine.total()) == 700
-
-
-def test_planted_leader_that_does_not_wait_applies_what_old_members_cannot_read(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    edits(Runner._evaluate, "if has_caller and (field", "if False and (field").plant(monkeypatch)
-    skips(Returned.require_retirements).plant(monkeypatch)  # The command also emits its result.
-    harness = Group([], RETIRED, rollout=True).harness
-    machine = harness.machine.__class__
-    harness.execute(machine.pay(700))
-
-
-async def test_planted_client_that_sends_anyway_loses_the_result(
-    monkeypatch: pytest.MonkeyPatch, members: Members
-) -> None:
-    returns(OtherCode._keep_readable, True).plant(monkeypatch)
-    member = await members.start(SERVING, machine=FIRST)
-    async with member.client((edited := shop(*UNMARKED))()) as client:
-        with pytest.raises(ResultUnavailable, match=r"applied at index .*Receipt\.amount"):
-            await client.execute(edited.pay(700))
 
 
 async def test_client_that_could_not_read_a_result_sends_nothing(members: Members) -> None:

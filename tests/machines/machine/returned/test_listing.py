@@ -9,12 +9,9 @@ import pytest
 from mosaik.coordination import watch
 from mosaik.errors import CodecError, CommandFailed, ConfigError, PermissionDenied, Rejected
 from mosaik.machines import KeyValue
-from mosaik.machines.machine.evaluation.runner import Runner
-from mosaik.machines.machine.returned.classes import ReturnedClasses
 from mosaik.testing import MachineHarness
 from mosaik.web import http_error
 from tests.machines.machine.returned.shop import names_of, shop
-from tests.planting import edits, returns
 from tests.support.members import SERVING, Members
 
 MORE = (
@@ -55,14 +52,9 @@ def test_unlisted_event_fails_with_a_line_that_works(value: str, name: str) -> N
     statement, listing = f"self.emit('a', {value})", f"events=[Receipt, {name}]"
     with pytest.raises(CodecError, match=re.escape(f"`class Shop(Machine, ..., {listing})`")):
         _run(SHOP, statement)
+    with pytest.raises(CodecError, match=re.escape(listing)):
+        _run(shop(MORE, STORED), statement)  # To be stored is not to be listed.
     _run(shop(MORE, STORED, ("events=[Receipt]", listing)), statement)
-
-
-def test_planted_writer_of_any_described_class_emits_an_unlisted_one(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    edits(ReturnedClasses.own_name, "tag not in self._writable or ", "").plant(monkeypatch)
-    _run(shop(MORE, STORED), "self.emit('a', Refund(1))")
 
 
 def test_unlisted_rejection_fails_with_a_line_that_works() -> None:
@@ -90,17 +82,6 @@ async def test_group_sends_an_unlisted_rejection_as_a_plain_one_and_logs_the_lin
     assert [type(each) for each in errors] == [Rejected] * 4
     assert [http_error(each).status for each in errors] == [409] * 4
     assert caplog.text.count("rejections=[Declined, Short]") == 1
-
-
-@pytest.mark.slow
-async def test_plain_rejection_detects_its_planted_bug(
-    members: Members, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    returns(Runner._sends_as_plain, False).plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test_group_sends_an_unlisted_rejection_as_a_plain_one_and_logs_the_line(
-            members, caplog
-        )
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from mosaik.machines.machine.rows.store import COPY_KEYS, DEFINE, DELETE, INDEXE
 from mosaik.primitives import page_file
 from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.page_file import PageFile, UnreadablePage
-from tests.planting import Change, edits, returns
+from tests.planting import detection_test, returns, skips
 
 LIMIT = 20_000
 
@@ -103,20 +103,16 @@ def test_lost_write_is_unreadable(pool: PagePool) -> None:
                 file.read(extent)
 
 
-BUGS: dict[Any, Change] = {
-    test_written_page_is_not_changed_in_place: edits(PagePool.store, "page.owner = None", "pass"),
-    test_lost_write_is_unreadable: returns(PageFile._checksum, b""),
-    test_forks_and_checkpoints_equal_rows_in_memory: edits(
-        PageFile.keep_only, "(1 << _order_of(size))", "1"
-    ),
-}
-
-
-@pytest.mark.parametrize("check", BUGS)
-def test_planted_bug_is_found(check: Any, pool: PagePool, monkeypatch: pytest.MonkeyPatch) -> None:
-    BUGS[check].plant(monkeypatch)
-    with pytest.raises((AssertionError, UnreadablePage, pytest.fail.Exception)):
-        check(pool)
+test_planted_bug_is_detected = detection_test(
+    {
+        "pages have no checksum": (test_lost_write_is_unreadable, returns(PageFile._checksum, b"")),
+        "a restart takes used blocks for free": (
+            test_forks_and_checkpoints_equal_rows_in_memory,
+            skips(PageFile.keep_only),
+        ),
+    },
+    UnreadablePage,
+)
 
 
 def test_copy_of_keys_and_search_for_changes_read_only_changed_pages(

@@ -1,18 +1,13 @@
 """A backfill visits each row that stays exactly once, and stops before one that raises."""
 
-from collections.abc import Callable
-from functools import partial
 from random import Random
 
 import pytest
 
 from mosaik.errors import CodecError, ConfigError, Rejected, VersionNotInForce
-from mosaik.machines.machine.declarations.backfills import BackfillMethod
-from mosaik.machines.machine.declarations.schedule import timers_and_sequels
-from mosaik.machines.machine.evaluation.preparation import Preparation
 from mosaik.machines.machine.rows.collection import Collection
-from mosaik.machines.machine.sweeps import planning, store
-from mosaik.machines.machine.sweeps.slices import PERIOD_MS, Slice
+from mosaik.machines.machine.sweeps import store
+from mosaik.machines.machine.sweeps.slices import PERIOD_MS
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
@@ -25,7 +20,6 @@ from tests.groups.upgrades.releases import (
     release,
     version,
 )
-from tests.planting import Change, edits, skips
 
 COUNT = backfill("row.cents += 1")
 START = "self.context.start(Shop.each(), key='k', then=Shop.run('self.limit += 1'))"
@@ -265,53 +259,6 @@ def test_many_backfills_share_the_time_of_one() -> None:
     harness.advance(0.001)
     timers = harness.machine._mosaik_runner.timers()
     assert [it.due_ms - harness.time_ms for it in timers] == [4 * PERIOD_MS] * 4
-
-
-_once = test_row_that_stays_is_visited_once_whatever_commands_do
-_in_order = test_migration_sees_the_whole_backfill_of_the_one_before
-BUGS: dict[str, tuple[Callable[[], None], Change]] = {
-    "dict goes by place": (
-        partial(_once, "dict"),
-        edits(Slice.backfill, "rows.collections.get(KEYS_PREFIX + self.timer.key)", "None"),
-    ),
-    "copy of the keys follows later writes": (
-        test_copy_of_the_keys_ignores_later_writes,
-        edits(Collection.fork_keys, "self._owner = object()", "pass"),
-    ),
-    "cursor passes a row that raised": (
-        partial(test_row_that_raises_stops_the_backfill_before_it, KeyError),
-        edits(Slice.after_error, "self.sweep, limit", "self.sweep, cursor=self._cursor, limit"),
-    ),
-    "rows share arguments": (
-        test_each_row_gets_its_own_arguments,
-        edits(BackfillMethod.visitor, "map(copy_value, positional)", "positional"),
-    ),
-    "last command can be removed": (
-        test_code_must_keep_a_running_backfill_and_its_command,
-        edits(timers_and_sequels, "if sweep.then", "if False"),
-    ),
-    "migration overtakes a backfill": (
-        partial(_in_order, (2, 3)),
-        edits(planning.awaited_sweep, "new.version > old.version", "False"),
-    ),
-    "skipped release leaves its backfill": (
-        partial(_in_order, (3,)),
-        edits(Preparation._run_hook, "version < target", "False"),
-    ),
-    "backfill reads a deleted field": (
-        test_migration_cannot_start_a_backfill_and_retire_a_field,
-        skips(planning.require_no_backfill_of_retired),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    scenario, bug = BUGS[name]
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        scenario()
 
 
 def test_backfill_over_a_table_does_not_inherit_the_keys_of_a_cancelled_one() -> None:

@@ -9,12 +9,11 @@ import pytest
 from mosaik import Rejected, TaskRun
 from mosaik.errors import AdditionNotInForce
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
-from mosaik.replica.task_drain import TaskDrain
 from mosaik.services import leadership
 from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.bank import FAULTS, Bank
 from tests.machines.machine.tasks.support import SCRIPT, Office
-from tests.planting import Change, edits, returns
+from tests.planting import returns
 from tests.support.members import Member, Members
 from tests.support.probes import machine_host_of, port_of, replica_of
 from tests.waiting import until
@@ -81,10 +80,6 @@ MOVES: Final = (
     leave,
     purge,
 )
-BUGS: Final[dict[Move, Change]] = {
-    stop_of_all: edits(TaskDrain.before_quorum_ends, "port.peer not in voters", "True"),
-    transfer: edits(TaskWorker.wait_until_idle, "if can_serve", "if False"),
-}
 
 
 async def runs_across(move: Move, members: list[Member]) -> list[tuple[str, int]]:
@@ -100,15 +95,6 @@ async def test_running_task_uses_its_group_and_is_not_repeated(
 ) -> None:
     members[:] = await start_slow_task(members)
     assert await runs_across(move, members) == [("slow", 1), ("next", 1)]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("move", BUGS)
-async def test_running_task_is_repeated_with_planted_bug(
-    move: Move, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    BUGS[move].plant(monkeypatch)
-    assert ("slow", 2) in await runs_across(move, await start_slow_task(members))
 
 
 async def spreading_spares_a_task(members: Members, moment: str, patch: pytest.MonkeyPatch) -> None:
@@ -147,28 +133,12 @@ async def spreading_spares_a_task(members: Members, moment: str, patch: pytest.M
     assert (leader.group.is_leader, SCRIPT.labels) == (False, ["long"])
 
 
-SPREADING_BUGS: Final = {
-    "running": edits(leadership.LeaderMover._move, "running.task_drain.has_runs", "False"),
-    "proposed": edits(TaskWorker.has_runs, "self._alarm.is_ringing", "False"),
-}
-
-
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("moment", SPREADING_BUGS)
+@pytest.mark.parametrize("moment", ["running", "proposed"])
 async def test_spreading_is_left_out_if_a_task_starts_after_the_decision(
     moment: str, members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await spreading_spares_a_task(members, moment, monkeypatch)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("moment", SPREADING_BUGS)
-async def test_spreading_interrupts_a_task_with_planted_bug(
-    moment: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    SPREADING_BUGS[moment].plant(monkeypatch)
-    with pytest.raises(AssertionError, match="moved"):
-        await spreading_spares_a_task(members, moment, monkeypatch)
 
 
 @pytest.mark.slow

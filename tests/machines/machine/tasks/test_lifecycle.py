@@ -2,19 +2,16 @@
 
 import random
 from collections.abc import Callable
-from typing import Final
 
 import msgspec
 import pytest
 
 from mosaik import ConfigError, Retry, TaskRun
-from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.replication.unfinished import describe_failures
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import (
-    AdoptTasks,
     CancelTasks,
     ExtendLease,
     FailRun,
@@ -24,34 +21,39 @@ from mosaik.machines.machine.tasks.commands import (
     RetryTasks,
     StartTasks,
 )
-from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
+from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.testing import MachineHarness
 from tests.machines.machine.tasks.leader_log import Log
 from tests.machines.machine.tasks.support import SCRIPT, Office
-from tests.planting import Change, edits, replaces, returns, skips
+from tests.planting import detection_test, replaces, returns, skips, wraps
 
 
-def command_without_effect_leaves_no_task(log: Log) -> None:
+@pytest.fixture
+def log() -> Log:
+    return Log()
+
+
+def test_command_without_effect_leaves_no_task(log: Log) -> None:
     log.append(Office.add("rejected"))
     assert log.append(Office.add("broken"))
     assert log.append(Office.add("too large for its entry"), room=100)
     assert not log.tasks
 
 
-def inner_command_that_raises_leaves_no_task(log: Log) -> None:
+def test_inner_command_that_raises_leaves_no_task(log: Log) -> None:
     log.append(Office.add_all(["a", "rejected", "b"]))
     assert [*log.tasks] == ["a", "b"]
 
 
-def start_that_reaches_a_later_leader_does_nothing(log: Log) -> None:
+def test_start_that_reaches_a_later_leader_does_nothing(log: Log) -> None:
     log.append(Office.add("a"))
     log.elect()
     log.append(StartTasks(1, {"job": 1}))
     assert not log.tasks["a"].runs
 
 
-def outcome_of_a_replaced_run_is_refused(log: Log) -> None:
+def test_outcome_of_a_replaced_run_is_refused(log: Log) -> None:
     log.append(Office.add("a"))
     log.start()
     stale = log.success("a")
@@ -63,7 +65,7 @@ def outcome_of_a_replaced_run_is_refused(log: Log) -> None:
     assert (log.start(), log.machine.finished) == (["a"], [])
 
 
-def repeated_outcome_applies_its_command_once(log: Log) -> None:
+def test_repeated_outcome_applies_its_command_once(log: Log) -> None:
     log.append(Office.add("a"))
     log.start()
     for outcome in [log.success("a")] * 2:
@@ -71,7 +73,7 @@ def repeated_outcome_applies_its_command_once(log: Log) -> None:
     assert (log.tasks, log.machine.finished) == ({}, ["a"])
 
 
-def task_is_kept_if_its_command_fails_but_not_if_that_is_rejected(log: Log) -> None:
+def test_task_is_kept_if_its_command_fails_but_not_if_that_is_rejected(log: Log) -> None:
     log.append(Office.add_all(["later rejected", "later broken"]))
     for label in log.start():
         log.finish(label)
@@ -79,14 +81,14 @@ def task_is_kept_if_its_command_fails_but_not_if_that_is_rejected(log: Log) -> N
     assert not log.machine.finished
 
 
-def id_is_not_reused_by_a_copy_of_the_state(log: Log) -> None:
+def test_id_is_not_reused_by_a_copy_of_the_state(log: Log) -> None:
     copy = Log()
     for each in log, copy:
         each.append(Office.add("a"))
     assert log.tasks["a"].id != copy.tasks["a"].id
 
 
-def handover_is_free(log: Log) -> None:
+def test_handover_is_free(log: Log) -> None:
     log.append(Office.add("a"))
     for _ in range(5):
         assert log.start() == ["a"]
@@ -94,7 +96,7 @@ def handover_is_free(log: Log) -> None:
     assert (log.tasks["a"].failures, log.tasks["a"].lost_runs) == (0, 0)
 
 
-def task_that_moves_each_leader_is_set_aside(log: Log) -> None:
+def test_task_that_moves_each_leader_is_set_aside(log: Log) -> None:
     log.append(Office.add("a"))
     for _ in range(lifecycle.FREE_TRANSFERS + 5):
         log.start(after=5)
@@ -104,7 +106,7 @@ def task_that_moves_each_leader_is_set_aside(log: Log) -> None:
     assert "the leadership moved during 13 runs" in task.error
 
 
-def handovers_of_earlier_attempts_are_forgotten(log: Log) -> None:
+def test_handovers_of_earlier_attempts_are_forgotten(log: Log) -> None:
     log.append(Office.add("a"))
     for _ in range(lifecycle.FREE_TRANSFERS):
         for _ in range(3):
@@ -114,7 +116,7 @@ def handovers_of_earlier_attempts_are_forgotten(log: Log) -> None:
         log.fail("a", 0)
 
 
-def task_that_stops_each_leader_is_set_aside(log: Log) -> None:
+def test_task_that_stops_each_leader_is_set_aside(log: Log) -> None:
     log.append(Office.add("a"))
     for _ in range(lifecycle.FREE_STOPS + 5):
         log.start(after=5)
@@ -122,7 +124,7 @@ def task_that_stops_each_leader_is_set_aside(log: Log) -> None:
     assert (log.tasks["a"].phase, log.tasks["a"].runs) == (Phase.FAILED, lifecycle.FREE_STOPS + 3)
 
 
-def run_outlives_its_term_until_its_lease_expires(log: Log) -> None:
+def test_run_outlives_its_term_until_its_lease_expires(log: Log) -> None:
     log.append(Office.add("a"))
     log.start()
     log.append(ExtendLease(log.term, 1000))
@@ -133,7 +135,7 @@ def run_outlives_its_term_until_its_lease_expires(log: Log) -> None:
     assert not log.tasks["a"].is_running
 
 
-def only_the_task_that_kills_leaders_is_set_aside(log: Log) -> None:
+def test_only_the_task_that_kills_leaders_is_set_aside(log: Log) -> None:
     log.append(Office.add_all(["before", "killer", "behind"]))
     for _ in range(10):
         log.append(PauseTasks("job", is_paused=False))
@@ -146,7 +148,7 @@ def only_the_task_that_kills_leaders_is_set_aside(log: Log) -> None:
     assert (killer.phase, killer.lost_runs, killer.failures) == (Phase.FAILED, 3, 0)
 
 
-def suspect_holds_up_other_tasks_for_a_limited_time(log: Log) -> None:
+def test_suspect_holds_up_other_tasks_for_a_limited_time(log: Log) -> None:
     log.append(Office.add("suspect"))
     for _ in range(2):
         log.start()
@@ -159,7 +161,7 @@ def suspect_holds_up_other_tasks_for_a_limited_time(log: Log) -> None:
     assert log.start(after=10) == ["suspect", "long", "new"]
 
 
-def suspects_of_one_crash_share_their_period_of_isolation(log: Log) -> None:
+def test_suspects_of_one_crash_share_their_period_of_isolation(log: Log) -> None:
     log.append(Office.add_all(["a", "b"]))
     for _ in range(2):
         log.start()
@@ -170,7 +172,7 @@ def suspects_of_one_crash_share_their_period_of_isolation(log: Log) -> None:
     assert (log.start(after=19), log.start(after=1)) == (["b"], ["b", "new"])
 
 
-def full_backlog_takes_the_successors_of_its_tasks(log: Log) -> None:
+def test_full_backlog_takes_the_successors_of_its_tasks(log: Log) -> None:
     log.append(Office.add("a"))
     log.start()
     with pytest.MonkeyPatch.context() as patch:
@@ -179,7 +181,7 @@ def full_backlog_takes_the_successors_of_its_tasks(log: Log) -> None:
     assert [*log.tasks] == ["larger"]
 
 
-def queue_follows_the_log_through_delays_and_retries(log: Log) -> None:
+def test_queue_follows_the_log_through_delays_and_retries(log: Log) -> None:
     log.append(Office.add("a", after=5, queue="q"))
     log.append(Office.add_all(["chore", "c"], "q"))
     assert (log.start(), log.start(after=5)) == ([], ["a"])
@@ -189,7 +191,7 @@ def queue_follows_the_log_through_delays_and_retries(log: Log) -> None:
     assert log.start() == ["chore"]
 
 
-def failed_task_releases_its_queue_and_is_retried_at_its_end(log: Log) -> None:
+def test_failed_task_releases_its_queue_and_is_retried_at_its_end(log: Log) -> None:
     log.append(Office.add_all(["a", "b"], "q"))
     id = log.tasks[log.start()[0]].id
     log.fail("a", None)
@@ -199,13 +201,13 @@ def failed_task_releases_its_queue_and_is_retried_at_its_end(log: Log) -> None:
     assert (log.start(), log.tasks["a"].id, log.tasks["a"].runs) == (["a"], id, 2)
 
 
-def task_that_the_leader_lacks_waits_and_others_keep_their_limit(log: Log) -> None:
+def test_task_that_the_leader_lacks_waits_and_others_keep_their_limit(log: Log) -> None:
     log.append(Office.add_all(["chore", "a", "b", "c"]))
     assert log.start(job=2) == log.start(job=2) == ["a", "b"]
     assert not log.tasks["chore"].runs
 
 
-def key_replaces_only_an_unstarted_task_of_its_function(log: Log) -> None:
+def test_key_replaces_only_an_unstarted_task_of_its_function(log: Log) -> None:
     log.append(Office.add("retried", key="k"))
     log.start()
     log.fail("retried", 1000)
@@ -216,7 +218,7 @@ def key_replaces_only_an_unstarted_task_of_its_function(log: Log) -> None:
     assert [*log.tasks] == ["chore"]
 
 
-def replacement_waits_through_the_run_and_the_retries_of_its_key(log: Log) -> None:
+def test_replacement_waits_through_the_run_and_the_retries_of_its_key(log: Log) -> None:
     log.append(Office.add("old", key="k"))
     log.start()
     for label, key in ("merged", "k"), ("new", "k"), ("chore", "k"), ("other", "l"):
@@ -230,7 +232,7 @@ def replacement_waits_through_the_run_and_the_retries_of_its_key(log: Log) -> No
     assert log.start(job=9) == ["new", "other"]
 
 
-def replacement_starts_at_its_own_time_however_its_predecessor_ends(log: Log) -> None:
+def test_replacement_starts_at_its_own_time_however_its_predecessor_ends(log: Log) -> None:
     endings: dict[str, Callable[[str], object]] = {
         "finished": log.finish,
         "failed": lambda label: log.fail(label, None),
@@ -249,7 +251,7 @@ def replacement_starts_at_its_own_time_however_its_predecessor_ends(log: Log) ->
         log.finish("new")
 
 
-def replacement_waits_for_both_its_key_and_its_queue(log: Log) -> None:
+def test_replacement_waits_for_both_its_key_and_its_queue(log: Log) -> None:
     for old_queue, first in ("p", "old"), ("p", "ahead"), (None, "old"), (None, "ahead"):
         log.append(Office.add("old", key="k", queue=old_queue))
         log.append(Office.add("ahead", queue="q"))
@@ -263,7 +265,7 @@ def replacement_waits_for_both_its_key_and_its_queue(log: Log) -> None:
             log.finish(label)
 
 
-def retried_command_does_not_hold_up_the_replacement_ahead_of_it(log: Log) -> None:
+def test_retried_command_does_not_hold_up_the_replacement_ahead_of_it(log: Log) -> None:
     log.append(Office.add("later broken", key="k", queue="q"))
     log.start()
     log.append(Office.add("new", key="k", queue="q"))
@@ -272,7 +274,7 @@ def retried_command_does_not_hold_up_the_replacement_ahead_of_it(log: Log) -> No
     assert log.start() == ["new"]
 
 
-def replacement_waits_if_an_earlier_release_has_enqueued_it(log: Log) -> None:
+def test_replacement_waits_if_an_earlier_release_has_enqueued_it(log: Log) -> None:
     log.append(Office.add("old", key="k"))
     log.start()
     with pytest.MonkeyPatch.context() as patch:
@@ -283,7 +285,7 @@ def replacement_waits_if_an_earlier_release_has_enqueued_it(log: Log) -> None:
     assert log.start() == ["new"]
 
 
-def replacement_starts_if_an_earlier_release_has_ended_its_predecessor(log: Log) -> None:
+def test_replacement_starts_if_an_earlier_release_has_ended_its_predecessor(log: Log) -> None:
     log.append(Office.add("old", key="k"))
     log.start()
     log.append(Office.add("new", key="k"))
@@ -293,7 +295,7 @@ def replacement_starts_if_an_earlier_release_has_ended_its_predecessor(log: Log)
     assert log.start(after=60) == ["new"]
 
 
-def cancelled_run_keeps_its_slot_and_queue_and_is_not_retried(log: Log) -> None:
+def test_cancelled_run_keeps_its_slot_and_queue_and_is_not_retried(log: Log) -> None:
     log.append(Office.add_all(["a", "b", "c"], "q"))
     log.start()
     log.append(CancelTasks([log.tasks["a"].id]))
@@ -305,7 +307,7 @@ def cancelled_run_keeps_its_slot_and_queue_and_is_not_retried(log: Log) -> None:
     assert [*log.tasks] == ["c"]
 
 
-def periodic_task_skips_missed_periods_and_outlives_failures(log: Log) -> None:
+def test_periodic_task_skips_missed_periods_and_outlives_failures(log: Log) -> None:
     log.elect(tick=10_000)
     assert (log.start(after=9), log.start(after=1), log.start(after=35)) == ([], ["tick"], ["tick"])
     first = log.tasks["tick"]
@@ -317,7 +319,7 @@ def periodic_task_skips_missed_periods_and_outlives_failures(log: Log) -> None:
     assert (TaskStore(log.runner.rows).count, log.tasks["tick"].error) == (1, "")
 
 
-def failed_tasks_count_towards_the_limit(log: Log) -> None:
+def test_failed_tasks_count_towards_the_limit(log: Log) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(lifecycle, "MAX_SCHEDULED_BYTES", 500)
         log.append(Office.add("a"))
@@ -329,7 +331,7 @@ def failed_tasks_count_towards_the_limit(log: Log) -> None:
     assert [*log.tasks] == ["a"]
 
 
-def pause_may_precede_the_first_task(log: Log) -> None:
+def test_pause_may_precede_the_first_task(log: Log) -> None:
     assert log.append(PauseTasks("job", is_paused=True)) is None
     log.append(Office.add("a"))
     assert log.start() == []
@@ -337,69 +339,22 @@ def pause_may_precede_the_first_task(log: Log) -> None:
     assert log.start() == ["a"]
 
 
-RULES: Final[dict[Callable[[Log], None], Change]] = {
-    command_without_effect_leaves_no_task: edits(
-        lifecycle.requested_changes, "store.undo()", "store.changes"
-    ),
-    inner_command_that_raises_leaves_no_task: edits(InnerCall._undo, "self._task_count", "99"),
-    start_that_reaches_a_later_leader_does_nothing: edits(StartTasks.apply, "self.term", "term"),
-    outcome_of_a_replaced_run_is_refused: edits(lifecycle.find_run, "task.runs == run", "True"),
-    repeated_outcome_applies_its_command_once: edits(FinishRun.apply, "return 0", "return 1"),
-    task_is_kept_if_its_command_fails_but_not_if_that_is_rejected: skips(FinishRun.revert),
-    id_is_not_reused_by_a_copy_of_the_state: edits(lifecycle.new_id, "uuid4()", "1"),
-    handover_is_free: edits(AdoptTasks.apply, "not is_free", "True"),
-    task_that_moves_each_leader_is_set_aside: edits(AdoptTasks.apply, "task.handovers", "0"),
-    handovers_of_earlier_attempts_are_forgotten: edits(lifecycle.fail, "handovers=0,", ""),
-    task_that_stops_each_leader_is_set_aside: edits(HandOverRun.apply, "task.handovers", "0"),
-    run_outlives_its_term_until_its_lease_expires: edits(lifecycle.orphans, "<= now_ms", "<= 0"),
-    only_the_task_that_kills_leaders_is_set_aside: returns(TaskState.is_suspect, False),
-    suspect_holds_up_other_tasks_for_a_limited_time: returns(TaskStore.running_suspect, None),
-    suspects_of_one_crash_share_their_period_of_isolation: edits(
-        lifecycle.start, "task.is_suspect else now_ms", "False else now_ms"
-    ),
-    full_backlog_takes_the_successors_of_its_tasks: edits(
-        lifecycle.requested_changes, "2 if", "1 if"
-    ),
-    queue_follows_the_log_through_delays_and_retries: returns(TaskStore.head_of, None),
-    failed_task_releases_its_queue_and_is_retried_at_its_end: skips(lifecycle._advance_queue),
-    task_that_the_leader_lacks_waits_and_others_keep_their_limit: edits(
-        lifecycle.next_start, "it.name, 0", "it.name, 1"
-    ),
-    key_replaces_only_an_unstarted_task_of_its_function: edits(
-        lifecycle.requested_changes, "started=False", "started=True"
-    ),
-    replacement_waits_through_the_run_and_the_retries_of_its_key: returns(
-        TaskStore.has_replaced_before, False
-    ),
-    replacement_starts_at_its_own_time_however_its_predecessor_ends: skips(lifecycle._advance_key),
-    replacement_waits_for_both_its_key_and_its_queue: skips(lifecycle._mark_replaced),
-    retried_command_does_not_hold_up_the_replacement_ahead_of_it: replaces(
-        TaskStore.has_replaced_before,
-        lambda store, task: bool(store.replaced_with_key(task.name, task.key)),
-    ),
-    replacement_waits_if_an_earlier_release_has_enqueued_it: skips(lifecycle._must_await_replaced),
-    replacement_starts_if_an_earlier_release_has_ended_its_predecessor: replaces(
-        TaskStore.has_replaced_before, lambda _, task: task.position > 0
-    ),
-    cancelled_run_keeps_its_slot_and_queue_and_is_not_retried: edits(
-        lifecycle.cancel, "task.is_running", "False"
-    ),
-    periodic_task_skips_missed_periods_and_outlives_failures: edits(
-        lifecycle._next_period, "missed + 1", "1"
-    ),
-    failed_tasks_count_towards_the_limit: returns(TaskStore.size, 0),
-    pause_may_precede_the_first_task: skips(TaskStore.pause),
-}
-
-
-@pytest.mark.parametrize("scenario", RULES)
-def test_rule_holds_and_fails_with_planted_bug(
-    scenario: Callable[[Log], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scenario(Log())
-    RULES[scenario].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        scenario(Log())
+test_planted_bug_is_detected = detection_test(
+    {
+        "any run may report": (
+            test_outcome_of_a_replaced_run_is_refused,
+            replaces(lifecycle.find_run, lambda store, id, _run: store.find(id)),
+        ),
+        "every outcome applies its command": (
+            test_repeated_outcome_applies_its_command_once,
+            wraps(FinishRun.apply, lambda apply: lambda *args: apply(*args) or 1),
+        ),
+        "a failed command loses its task": (
+            test_task_is_kept_if_its_command_fails_but_not_if_that_is_rejected,
+            skips(FinishRun.revert),
+        ),
+    }
+)
 
 
 def test_purge_does_not_call_a_task_failed_whose_command_will_be_retried() -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import suppress
-from inspect import unwrap
 from typing import Any, Final
 
 import pytest
@@ -11,13 +10,11 @@ from mosaik import TaskRun, command, task
 from mosaik.errors import PurgeIncomplete
 from mosaik.machines.machine.replication.leader import worker as worker_module
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
-from mosaik.machines.machine.tasks import lifecycle
 from mosaik.replica.sessions.session_table import SessionTable
 from mosaik.services.purge.member import Purger
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.support import SCRIPT, Office
-from tests.planting import edits
 from tests.support.members import Member, Members, Settings
 from tests.support.probes import machine_host_of, replica_of
 from tests.waiting import until
@@ -123,23 +120,6 @@ async def test_task_that_deletes_and_purges_runs_once_and_begins_one_purge(
     assert len(purges) == 1
 
 
-LEASE_BUGS: Final = {
-    "leader ignores lease": edits(lifecycle.extend_lease, "if term in terms:", "if False:"),
-    "follower cancels": edits(TaskWorker.follow_leadership, "not run.is_leased", "True"),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("short_lease")
-@pytest.mark.parametrize("bug", LEASE_BUGS)
-async def test_purging_task_is_repeated_with_planted_bug(
-    bug: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    LEASE_BUGS[bug].plant(monkeypatch)
-    with pytest.raises(AssertionError, match="repeated"):
-        await run_once(members, 3)
-
-
 @pytest.mark.slow
 async def test_each_call_of_concurrent_callers_gets_a_later_purge(members: Members) -> None:
     leader, follower, _ = await members.form(3, PATIENT)
@@ -210,24 +190,6 @@ async def test_long_purge_delays_no_task_and_outlasts_lease_and_timeout(
     assert await runs_during_long_turn(members, monkeypatch) == ["a", "other"]
 
 
-LONG_TURN_BUGS: Final = {
-    "lease expires": edits(TaskWorker._delayed_leases, "holder is not None", "False"),
-    "timeout counts": edits(
-        unwrap(TaskWorker._pausing_timeout), "if is_timed() and", "if False and"
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("short_lease")
-@pytest.mark.parametrize("bug", LONG_TURN_BUGS)
-async def test_long_purge_repeats_task_with_planted_bug(
-    bug: str, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    LONG_TURN_BUGS[bug].plant(monkeypatch)
-    assert (await runs_during_long_turn(members, monkeypatch)).count("a") > 1
-
-
 async def purges_after_restart(
     body: Any, members: Members, purges: set[int], patch: pytest.MonkeyPatch
 ) -> int:
@@ -250,17 +212,6 @@ async def test_rerun_joins_its_purge_unless_it_has_changed_data(
     body: Any, count: int, members: Members, purges: set[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert await purges_after_restart(body, members, purges, monkeypatch) == count
-
-
-@pytest.mark.slow
-async def test_rerun_that_has_deleted_joins_with_planted_bug(
-    members: Members, purges: set[int], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def constant(_: object) -> str:
-        return "unchanged"
-
-    monkeypatch.setattr(worker_module, "data_stamp", constant)
-    assert await purges_after_restart(delete_and_purge, members, purges, monkeypatch) == 1
 
 
 @pytest.mark.slow

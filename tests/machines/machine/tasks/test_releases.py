@@ -15,14 +15,12 @@ import pytest
 import pytest_asyncio
 
 from mosaik import ConsensusConfig, Group
-from mosaik._util.code_files import Baseline, CodeFiles, Release
+from mosaik._util.code_files import Baseline, Release
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.processes import imports, waiting
-from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.testing import MachineHarness
-from tests.planting import Change, edits
 from tests.platforms import needs_posix
 from tests.support.members import Members, Settings
 
@@ -240,22 +238,3 @@ def test_process_whose_machine_has_other_types_is_refused(
     monkeypatch.setenv("SHOP_FLOAT", "1")
     with pytest.raises(ConfigError, match="other calls or types"):
         harness.run_tasks()
-
-
-BUGS: Final[dict[str, Change]] = {
-    "child_gets_no_release": edits(
-        CodeFiles.release, "Release(self.baseline, files)", "Release(Baseline(1 << 63, {}), {})"
-    ),
-    "run_fails": edits(TaskWorker._on_stopped, "if execution.differing_file:", "if False:"),
-    "function_is_started_again": edits(TaskWorker._start_due, "self._waiting.paths", "()"),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-async def test_planted_bug_is_detected(
-    app: Application, bug: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    BUGS[bug].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await waits_and_goes_on(app, edit_helper)

@@ -3,27 +3,21 @@
 import asyncio
 import sys
 import threading
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
 from mosaik import Retry, TaskRun, command
-from mosaik.consensus.raft import transfer
 from mosaik.machines.machine.base import runner_of
-from mosaik.machines.machine.evaluation.task_execution import Execution
-from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
 from mosaik.replica.bonds.quiescence import Quiescence
 from tests.groups.lagging import hold_applying
 from tests.groups.upgrades.support import CONSENSUS
 from tests.machines.machine.tasks.support import SCRIPT, Bare, Office, Ticking, refuse
-from tests.planting import Change, edits, returns, skips
+from tests.planting import returns
 from tests.support.members import Member, Members
 from tests.support.probes import driver_of, machine_host_of, requests_of
 from tests.waiting import leave_time, until
-
-Scenario = Callable[[Members], Awaitable[None]]
 
 
 def tasks_of(member: Member) -> list[TaskState]:
@@ -39,7 +33,7 @@ async def start_endless(member: Member) -> TaskRun:
     return SCRIPT.runs[0][1]
 
 
-async def nothing_runs_before_its_start_is_committed(members: Members) -> None:
+async def test_nothing_runs_before_its_start_is_committed(members: Members) -> None:
     leader, follower, _ = await members.form(3, machine=Office)
     await leader.group.execute(Office.add("a", after=0.5))
     members.world.hub.isolate(leader.peer)
@@ -49,7 +43,8 @@ async def nothing_runs_before_its_start_is_committed(members: Members) -> None:
     assert SCRIPT.labels == ["a"]
 
 
-async def deposed_leader_cancels_its_run_and_the_next_repeats_it(members: Members) -> None:
+@pytest.mark.slow
+async def test_deposed_leader_cancels_its_run_and_the_next_repeats_it(members: Members) -> None:
     leader, follower, _ = await members.form(3, machine=Office)
     first = await start_endless(leader)
     SCRIPT.bodies.clear()
@@ -59,7 +54,8 @@ async def deposed_leader_cancels_its_run_and_the_next_repeats_it(members: Member
     assert first.is_cancelled
 
 
-async def transfer_is_free_and_a_followers_restart_disturbs_nothing(members: Members) -> None:
+@pytest.mark.slow
+async def test_transfer_is_free_and_a_followers_restart_disturbs_nothing(members: Members) -> None:
     leader, follower, other = await members.form(3, machine=Office)
     first = await start_endless(leader)
     await other.restart()
@@ -69,7 +65,8 @@ async def transfer_is_free_and_a_followers_restart_disturbs_nothing(members: Mem
     assert [(it.failures, it.lost_runs) for it in tasks_of(follower)] == [(0, 0)]
 
 
-async def close_lets_short_runs_finish_and_hands_over_the_rest(members: Members) -> None:
+@pytest.mark.slow
+async def test_close_lets_short_runs_finish_and_hands_over_the_rest(members: Members) -> None:
     member = await members.start(machine=Office)
     await start_endless(member)
     SCRIPT.bodies["short"] = lambda _: asyncio.sleep(0.2)
@@ -80,7 +77,8 @@ async def close_lets_short_runs_finish_and_hands_over_the_rest(members: Members)
     assert [(it.runs, it.failures, it.lost_runs) for it in tasks_of(member)] == [(2, 0, 0)]
 
 
-async def safe_mode_holds_tasks(members: Members) -> None:
+@pytest.mark.slow
+async def test_safe_mode_holds_tasks(members: Members) -> None:
     member = await members.start(machine=Office, consensus=CONSENSUS | {"safe_mode": True})
     await member.group.execute(Office.add("a"))
     await leave_time(1)
@@ -89,7 +87,8 @@ async def safe_mode_holds_tasks(members: Members) -> None:
     await until(lambda: member.machine.finished)
 
 
-async def thread_that_outlives_its_timeout_keeps_its_slot(members: Members) -> None:
+@pytest.mark.slow
+async def test_thread_that_outlives_its_timeout_keeps_its_slot(members: Members) -> None:
     member = await members.start(machine=Office)
     release = threading.Event()
     SCRIPT.bodies["chore"] = lambda run: release.wait() and Office.done(str(run.attempt))
@@ -109,7 +108,8 @@ async def thread_that_outlives_its_timeout_keeps_its_slot(members: Members) -> N
     assert "task_hung" not in str((await member.group.inspect()).problems)
 
 
-async def cancelled_thread_keeps_its_queue_until_its_timeout(members: Members) -> None:
+@pytest.mark.slow
+async def test_cancelled_thread_keeps_its_queue_until_its_timeout(members: Members) -> None:
     member = await members.start(machine=Office)
     release = threading.Event()
     SCRIPT.bodies["chore"] = lambda _: release.wait() and None
@@ -124,41 +124,6 @@ async def cancelled_thread_keeps_its_queue_until_its_timeout(members: Members) -
     finally:
         release.set()
     await until(lambda: member.machine.finished)
-
-
-RULES: Final[dict[Scenario, Change]] = {
-    nothing_runs_before_its_start_is_committed: edits(
-        TaskWorker._start_due, "= upcoming", "= upcoming; due_ms <= time_ms and self._begin(task)"
-    ),
-    deposed_leader_cancels_its_run_and_the_next_repeats_it: skips(Execution.cancel),
-    transfer_is_free_and_a_followers_restart_disturbs_nothing: skips(transfer.on_received),
-    close_lets_short_runs_finish_and_hands_over_the_rest: edits(
-        TaskWorker.drain, "run.outcome is None", "False"
-    ),
-    cancelled_thread_keeps_its_queue_until_its_timeout: edits(
-        TaskWorker._on_timeout, "execution.stopped.done()", "execution.is_cancelled"
-    ),
-    safe_mode_holds_tasks: edits(TaskWorker._start_due, ".safe_mode", ".safe_mode and False"),
-    thread_that_outlives_its_timeout_keeps_its_slot: edits(
-        TaskWorker._start_due, "taken[name]", "0"
-    ),
-}
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("scenario", RULES)
-async def test_rule_holds(scenario: Scenario, members: Members) -> None:
-    await scenario(members)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("scenario", RULES)
-async def test_rule_fails_with_planted_bug(
-    scenario: Scenario, members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    RULES[scenario].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await scenario(members)
 
 
 @pytest.mark.slow

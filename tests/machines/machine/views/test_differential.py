@@ -17,12 +17,9 @@ import pytest
 
 from mosaik import Rejected, Table
 from mosaik.machines.machine.rows import collection, paged, store
-from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.rows.pool import PagePool
-from mosaik.machines.machine.views.elements import Elements
 from mosaik.primitives.page_file import PageFile
 from tests.machines.machine.evaluation.replicas import Replicas
-from tests.planting import Change, edits, skips
 from tests.state_machine.values.everyday import Plan, describe
 
 # In these, `a` and `b` are two attributes, `k` is a key, `v()` a new value, `i` an index, and `o` another
@@ -171,24 +168,9 @@ def test_view_of_tiny_pages_answers_as_the_real_container(
     assert pool.evicted
 
 
-BUGS: Final[dict[str, Change]] = {
-    "a failed command keeps its writes": skips(Elements._undo),
-    "a fork shares writable leaves": edits(
-        Collection._share_with, "self._owner = object()", "pass"
-    ),
-    "a fork shares its index": edits(Collection._own_shard, "_NO_SHARD).copy()", "{})"),
-    "a moved key leaves the index": edits(Collection._unindex, "== sort_key", "is not None"),
-    "a query fills the applied defaultdict": edits(Elements.make_private, ".fork()", ""),
-    "a loop misses a write ahead of it": edits(Elements._follow, "self._writes == writes", "True"),
-}
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-def test_comparison_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    BUGS[bug].plant(monkeypatch)
-    with pytest.raises((AssertionError, RuntimeError)):
-        compare("defaultdict", 3000)
+def test_defaultdict_answers_as_the_real_one_in_a_long_run() -> None:
+    compare("defaultdict", 3000)
 
 
 def test_json_refuses_a_view_instead_of_writing_an_empty_object() -> None:

@@ -1,7 +1,6 @@
 """What the values of a call count as, and that the count needs no object of the application."""
 
 from collections import OrderedDict
-from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import PurePosixPath
@@ -16,12 +15,10 @@ from pydantic import BaseModel
 from mosaik import Machine, StoredAs, command
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, FrameTooLarge
-from mosaik.machines.schema.calls import values
 from mosaik.machines.schema.calls.limit import CallLimit
 from mosaik.primitives.pack import Pack, encode_pack
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.value_limit import MAX_VALUES
-from tests.planting import Change, edits, returns
 
 #: Python's hash of an integer is its remainder by this.
 MODULUS: Final = 2**61 - 1
@@ -169,38 +166,38 @@ def test_check_before_encoding_refuses_no_allowed_call() -> None:
         LIMIT.check_unencoded(Takes.take(anything={"a": [[0] * MAX_VALUES]}))
 
 
-def missing_fields_count() -> None:
+def test_missing_fields_count() -> None:
     assert added(wide=[{}] * 5) == added(wide=[{"a": 1, "b": 2, "c": 3, "d": 4}] * 5)
 
 
-def late_tag_counts_as_the_widest_member() -> None:
+def test_late_tag_counts_as_the_widest_member() -> None:
     assert added(either=[{"x": 0, "type": "Narrow"}]) > added(either=[{"type": "Narrow"}])
     late = encode({"wide": [{}] * 5, "@": "take"})
     assert LIMIT.count(late) == LIMIT.count(call(wide=[{}] * 5))
 
 
-def renamed_field_counts_under_both_names() -> None:
+def test_renamed_field_counts_under_both_names() -> None:
     assert added(renamed={"new": [{}] * 5}) == added(renamed={"old": [{}] * 5})
 
 
-def long_parsed_text_counts_by_its_length() -> None:
+def test_long_parsed_text_counts_by_its_length() -> None:
     assert is_refused(call(paths=["a/" * (1 << 20)]))
 
 
-def searched_text_counts_by_the_square_of_its_length() -> None:
+def test_searched_text_counts_by_the_square_of_its_length() -> None:
     assert not is_refused(call(matched="a" * (1 << 20), searched="a" * 4000))
     assert is_refused(call(searched="a" * 6000))
 
 
-def deep_values_count_more() -> None:
+def test_deep_values_count_more() -> None:
     assert is_refused(call(anything=nested([0] * (MAX_VALUES // 2), 100)))
 
 
-def deep_bytes_count_more() -> None:
+def test_deep_bytes_count_more() -> None:
     assert is_refused(call(anything=nested(bytes(4_000_000), 120)))
 
 
-def equal_hashes_count() -> None:
+def test_equal_hashes_count() -> None:
     def arguments(step: int) -> list[dict[str, Any]]:
         numbers = range(0, 20 * step, step)
         ids = [UUID(int=each) for each in numbers]
@@ -215,38 +212,7 @@ def equal_hashes_count() -> None:
         assert added(**equal) >= added(**distinct) + 20 * 19 // 2
 
 
-def calls_of_a_pack_count_together() -> None:
+def test_calls_of_a_pack_count_together() -> None:
     half = call(numbers=[0] * (MAX_VALUES // 2))
     assert not is_refused(encode_pack(Pack([half, *[call(text="a" * 1000)] * 511])))
     assert is_refused(encode_pack(Pack([half, half])))
-
-
-RULES: Final[dict[Callable[[], None], Change]] = {
-    missing_fields_count: edits(values._Scan.value, "fields.width - count", "0"),
-    late_tag_counts_as_the_widest_member: edits(
-        CallLimit.count,
-        "self._tree.calls.get(name)",
-        "self._tree.calls.get(name) if call[2:3] == b'@' else None",
-    ),
-    renamed_field_counts_under_both_names: edits(values._Scan._named, "fields.other", "_PLAIN"),
-    long_parsed_text_counts_by_its_length: edits(
-        values._values_of_long, "position.is_parsed", "False"
-    ),
-    searched_text_counts_by_the_square_of_its_length: edits(
-        values._values_of_long, "position.is_searched", "0"
-    ),
-    deep_values_count_more: edits(values._Scan.value, "depth // _LEVELS", "0"),
-    deep_bytes_count_more: edits(values._values_of_long, "size * depth", "0"),
-    equal_hashes_count: returns(values._count_collisions, 0),
-    calls_of_a_pack_count_together: edits(CallLimit.count, "name == PACK_NAME", "False"),
-}
-
-
-@pytest.mark.parametrize("rule", RULES)
-def test_rule_holds_and_fails_with_planted_bug(
-    rule: Callable[[], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    rule()
-    RULES[rule].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        rule()

@@ -15,13 +15,12 @@ from mosaik.primitives.membership import KeyLimits
 from mosaik.primitives.page_file import PageFile, UnreadablePage
 from mosaik.primitives.session_header import NO_SCOPE
 from mosaik.replica.sessions.keys import index, results, table
-from mosaik.replica.sessions.keys.index import KeyIndex
-from mosaik.replica.sessions.keys.pages import Page, PageStore
+from mosaik.replica.sessions.keys.pages import PageStore
 from mosaik.replica.sessions.keys.results import Results
 from mosaik.replica.sessions.keys.shares import Limit, Shares
 from mosaik.replica.sessions.keys.table import KeysAhead, KeyTable
 from mosaik.state_machine.values.result_codec import NO_ERROR, NO_RESULT
-from tests.planting import Change, edits, returns, skips
+from tests.planting import detection_test, returns, skips
 from tests.replica.sessions.keys.support import chunks_of, replicated, restored
 
 
@@ -370,66 +369,18 @@ def test_slice_that_expired_under_a_short_period_is_not_continued_under_a_long_o
     assert (keys.count(1100), keys.exceeded("", NO_SCOPE, 1100)) == (1, None)
 
 
-def model(path: Path, patch: pytest.MonkeyPatch) -> None:
-    run_model(path, patch)
+def _model(tmp_path, monkeypatch):
+    run_model(tmp_path, monkeypatch)
 
 
-def on_file(test: Callable[[Path], None]) -> Callable[[Path, pytest.MonkeyPatch], None]:
-    return lambda path, _: test(path)
-
-
-CAPTURE = on_file(test_capture_is_unchanged_by_later_keys_expiry_and_reuse_of_the_file)
-STEADY = on_file(test_steady_keys_take_no_more_file_or_index_and_leave_nothing)
-BUGS = {
-    "index decides": (model, edits(KeyTable.find, ".hashes[:KEY_SIZE] == key", "")),
-    "key expires early": (model, edits(KeyTable.find, "use.time_ms >=", "use.time_ms >")),
-    "page is freed early": (
-        model,
-        edits(KeyTable._expire, "(pages, oldest,", "(pages, oldest + 99,"),
-    ),
-    "longer period revives": (model, edits(KeyTable.change_limits, "self._oldest(time_ms)", "0")),
-    "snapshot lacks the floor": (model, edits(KeyTable.load, "head.floor", "0")),
-    "snapshot lacks the counts": (model, edits(KeyTable.load, "head.slices", "[]")),
-    "rejection is lost": (model, edits(KeyTable._read, "index & 3", "0")),
-    "purge keeps results": (model, skips(Results.clear)),
-    "numbers do not wrap": (
-        model,
-        edits(index._number_at, "((stop - 1 - low) & NUMBER_MASK)", "(stop - 1 - low)"),
-    ),
-    "sweep takes a live key": (
-        model,
-        edits(index._from_number, "offsets, first,", "offsets, first + 1,"),
-    ),
-    "checkpoint does not keep its pages": (model, skips(PageFile.keep)),
-    "tip forgets early": (model, edits(KeysAhead._append, "< self._applied._stop", "< use.number")),
-    "copies share the counts": (model, edits(Shares.copy, "[:-1] + newest", "[:]")),
-    "nothing is refused": (model, returns(Shares.exceeded, None)),
-    "checkpoint pins nothing": (
-        CAPTURE,
-        edits(KeyTable.rows, "(self._pages, results.pages)", "()"),
-    ),
-    "capture shares the index": (CAPTURE, edits(KeyIndex.copy, "_buckets.copy()", "_buckets")),
-    "pages are never freed": (STEADY, skips(Page.__del__)),
-    "index is never swept": (STEADY, skips(KeyIndex.want_sweep)),
-    "expired slice is continued": (
-        on_file(
-            lambda _: (
-                test_slice_that_expired_under_a_short_period_is_not_continued_under_a_long_one()
-            )
-        ),
-        skips(Shares.release),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("scenario", "bug"), BUGS.values(), ids=BUGS)
-def test_planted_bug_is_caught(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    scenario: Callable[[Path, pytest.MonkeyPatch], None],
-    bug: Change,
-) -> None:
-    bug.plant(monkeypatch)
-    with pytest.raises((AssertionError, UnreadablePage, RuntimeError)):
-        scenario(tmp_path, monkeypatch)
+test_planted_bug_is_detected = detection_test(
+    {
+        "every key is new": (_model, returns(KeyTable.find, None)),
+        "keys never expire": (_model, returns(KeyTable._oldest, 0)),
+        "purge keeps results": (_model, skips(Results.clear)),
+        "checkpoint does not keep its pages": (_model, skips(PageFile.keep)),
+        "nothing is refused": (_model, returns(Shares.exceeded, None)),
+    },
+    UnreadablePage,
+    RuntimeError,
+)

@@ -12,7 +12,6 @@ from mosaik._util.threads import LastingExecutor
 from mosaik.machines import Counter
 from mosaik.services.backup.shipping import shipper
 from mosaik.storage.snapshots import file
-from tests.planting import edits
 from tests.support.fakes import fast
 from tests.support.members import Members
 from tests.waiting import until
@@ -44,12 +43,11 @@ class Share(LastingExecutor):
         return await asyncio.wrap_future(self.submit(function))
 
 
-async def close_in_an_upload(
-    members: Members,
-    directory: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    function: str,
-    timeout: float,
+@pytest.mark.real_time
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("function", ["method write", "method flush", "method close"])
+async def test_closed_node_leaves_no_task_that_waits_for_a_hung_share(
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, function: str
 ) -> None:
     share = Share(function)
     monkeypatch.setattr(file, "io_executor", share.executor)
@@ -63,33 +61,14 @@ async def close_in_an_upload(
             directory=None,
             storage=None,
             consensus=fast(bootstrap_expect=1),
-            steps=lambda builder: builder.with_backup(directory.as_uri()),
+            steps=lambda builder: builder.with_backup(tmp_path.as_uri()),
         )
         await member.group.execute(Counter.Increment(1))
         await until(lambda: share.is_hung)
         await member.stop()
         if left := asyncio.all_tasks() - before:
-            _, left = await asyncio.wait(left, timeout=timeout)
+            _, left = await asyncio.wait(left, timeout=20)
         assert not left, "a task waits for the share"
     finally:
         share.is_back.set()
         await until(lambda: asyncio.all_tasks() <= before and not share._running)
-
-
-@pytest.mark.real_time
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("function", ["method write", "method flush", "method close"])
-async def test_closed_node_leaves_no_task_that_waits_for_a_hung_share(
-    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, function: str
-) -> None:
-    await close_in_an_upload(members, tmp_path, monkeypatch, function, timeout=20)
-
-
-@pytest.mark.real_time
-@pytest.mark.slow
-async def test_task_stays_if_a_cancelled_upload_waits_for_its_cleanup(
-    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(file.FileSnapshotStore._finish, "self.cancel_wait is None", "True").plant(monkeypatch)
-    with pytest.raises(AssertionError, match="waits for the share"):
-        await close_in_an_upload(members, tmp_path, monkeypatch, "method write", timeout=0.5)

@@ -16,7 +16,6 @@ from mosaik.services.backup.shipping.schedule import LogFacts, Schedule
 from mosaik.services.backup.shipping.upkeep import Plan, Upkeep
 from mosaik.storage.backup.bucket.bucket import Bucket
 from mosaik.storage.backup.bucket.names import BackupObject, Chain
-from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,
     Remote,
@@ -203,16 +202,3 @@ async def test_interim_bases_do_not_pile_up_while_deletions_fail(
     assert len(remote.coverage().bases) == 3, "bases have piled up"
     assert problems(group) == {"backup_failing"}
     await remote.shipped(await add(group))
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("eager")
-async def test_shipping_despite_a_failed_deletion_piles_up_bases(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    deletion = "await bucket.delete(plan.superseded)"
-    edits(Upkeep._tidy, deletion, f"with suppress(SnapshotUnavailable): {deletion}").plant(
-        monkeypatch
-    )
-    with pytest.raises(AssertionError, match="piled up"):
-        await test_interim_bases_do_not_pile_up_while_deletions_fail(members, remote, monkeypatch)

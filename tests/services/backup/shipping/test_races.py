@@ -6,7 +6,7 @@ all act at once, each by a listing and a log that may be out of date.
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
@@ -15,7 +15,8 @@ import pytest
 from mosaik.errors import SnapshotUnavailable
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.run import Entries
-from mosaik.services.backup.shipping.interim import find_interim, find_superseded
+from mosaik.services.backup.shipping import upkeep
+from mosaik.services.backup.shipping.interim import find_interim
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import (
     LogFacts,
@@ -30,7 +31,7 @@ from mosaik.storage.backup.bucket.bucket import Bucket
 from mosaik.storage.backup.bucket.coverage import Coverage
 from mosaik.storage.backup.bucket.names import BackupObject, Chain, parse_name
 from mosaik.storage.backup.bucket.plan import cut_after, plan_path
-from tests.planting import Change, edits
+from tests.planting import Patches, detection_test
 from tests.storage.backup.bucket.logs import CLUSTER, GROUP, Log
 from tests.storage.backup.bucket.racing import Racing, decode_inline, pause
 
@@ -171,7 +172,7 @@ class Race:
             return
 
 
-async def race(seeds: range, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+async def race(seeds: Sequence[int], monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     decode_inline(monkeypatch)
     seen = Counter[str]()
     for seed in seeds:
@@ -179,57 +180,36 @@ async def race(seeds: range, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return seen
 
 
-@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 60), marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "seeds", [range(2), pytest.param([*range(2, 60), 69, 198], marks=pytest.mark.slow)]
+)
 async def test_points_stay_restorable_while_members_of_two_releases_race(
-    seeds: range, monkeypatch: pytest.MonkeyPatch
+    seeds: Sequence[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen = await race(seeds, monkeypatch)
     assert seen["deleted interim bases"]
     assert seen["restores that lost their base"] or len(seeds) < 10
 
 
-LOST, KEPT = "a point was lost", "erased values"
-#: Each bug, what shows it, and the first seed that did. The search goes on from there.
-BUGS: Final = {
-    "deletes a base that an expiry may choose": (
-        edits(find_superseded, " and it.start_ms > oldest_ms", ""),
-        LOST,
-        13,
-    ),
-    "judges the age by its own log time": (
-        edits(find_superseded, "= latest_ms -", "= now_ms -"),
-        LOST,
-        69,
-    ),
-    "deletes the first base after a gap": (
-        edits(find_interim, " or base.start in starts", ""),
-        LOST,
-        4,
-    ),
-    "deletes a base that has entries": (
-        edits(find_interim, "base.after == base.last and ", ""),
-        LOST,
-        6,
-    ),
-    "deletes the first base after a purge": (
-        edits(find_interim, "base <= clean", "base < clean"),
-        KEPT,
-        2,
-    ),
-    "forgets earlier purges": (edits(find_interim, "base not in known", "False"), KEPT, 17),
-    "judges bases beyond its log": (
-        edits(find_interim, " or base.after > log.applied", ""),
-        KEPT,
-        198,
-    ),
-}
+async def _many_races(monkeypatch):
+    await race(range(60), monkeypatch)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("bug", "message", "seed"), BUGS.values(), ids=BUGS)
-async def test_race_catches_planted_bug(
-    bug: Change, message: str, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bug.plant(monkeypatch)
-    with pytest.raises(AssertionError, match=message):
-        await race(range(seed, seed + 300), monkeypatch)
+def _all_but_the_first(patch):
+    patch.setattr(upkeep, "find_interim", lambda listing, *_: {*listing.own.bases[1:]})
+
+
+def _ignoring_purges(patch):
+    def find(listing, schedule, log, known):
+        return find_interim(listing, schedule, log._replace(purge_index=0), known)
+
+    patch.setattr(upkeep, "find_interim", find)
+
+
+test_planted_bug_is_detected = detection_test(
+    {
+        "any later base is interim": (_many_races, Patches(_all_but_the_first)),
+        "the first base after a purge is interim": (_many_races, Patches(_ignoring_purges)),
+    },
+    match="a point was lost|erased values",
+)

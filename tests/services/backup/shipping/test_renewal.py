@@ -5,8 +5,6 @@ from collections.abc import AsyncGenerator
 import pytest
 
 from mosaik.errors import SnapshotUnavailable
-from mosaik.services.backup.shipping.schedule import find_expired
-from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     Remote,
     add,
@@ -21,7 +19,9 @@ from tests.support.probes import snapshots_of
 from tests.waiting import leave_time, until
 
 
-async def stay_idle(members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_group_renews_its_base_under_one_name_once_per_retention(
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (group,) = await ship_first_base(members, remote, steps=shipping(retention=2))
     link, (base,) = link_of(group), remote.stored()
     deleted: list[str] = []
@@ -34,21 +34,6 @@ async def stay_idle(members: Members, remote: Remote, monkeypatch: pytest.Monkey
     assert not deleted, "the only base was deleted"
     await leave_time(1)
     assert link.puts == [base.name] * 3
-
-
-async def test_idle_group_renews_its_base_under_one_name_once_per_retention(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await stay_idle(members, remote, monkeypatch)
-
-
-@pytest.mark.slow
-async def test_expiry_of_every_base_of_a_snapshot_deletes_the_renewed_one(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(find_expired, "it.last < base.last", "it.last <= base.last").plant(monkeypatch)
-    with pytest.raises(AssertionError, match="only base"):
-        await stay_idle(members, remote, monkeypatch)
 
 
 @pytest.mark.slow

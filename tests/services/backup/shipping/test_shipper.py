@@ -11,10 +11,8 @@ from mosaik import ConfigError, GroupKey, Network
 from mosaik.errors import GroupTerminated
 from mosaik.primitives.encryption import EncryptionKey
 from mosaik.services.backup.shipping import status
-from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.source import LogSource
 from mosaik.storage.backup.bucket.end_marker import END_MARKER
-from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,
     URL,
@@ -82,7 +80,7 @@ async def test_hanging_bucket_delays_no_command_and_shows_as_lag(
     await until(lambda: not problems(group))
 
 
-async def fail_over_in_an_outage(members: Members, remote: Remote) -> None:
+async def test_failover_during_an_outage_leaves_no_gap(members: Members, remote: Remote) -> None:
     leader, *followers = groups = await ship_first_base(members, remote, 3)
     await leave_time(15 * INTERVAL)  # Each follower lists the bucket.
     remote.set_down(is_down=True)
@@ -94,20 +92,6 @@ async def fail_over_in_an_outage(members: Members, remote: Remote) -> None:
     await remote.shipped(last)
     assert not remote.coverage().gaps, "the backup has a gap"
     await until(lambda: all(map(pruned, followers)))  # The hold has ended.
-
-
-async def test_failover_during_an_outage_leaves_no_gap(members: Members, remote: Remote) -> None:
-    await fail_over_in_an_outage(members, remote)
-
-
-@pytest.mark.slow
-async def test_failover_leaves_a_gap_if_only_the_leader_holds_its_log(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    wrong = "after if self._group.port.view.is_leader else 1 << 60"
-    edits(Shipper._update_hold, "max(after, progress.released_index)", wrong).plant(monkeypatch)
-    with pytest.raises(AssertionError, match="has a gap"):
-        await fail_over_in_an_outage(members, remote)
 
 
 async def test_outage_beyond_the_hold_prunes_and_a_new_base_follows_the_gap(

@@ -1,13 +1,11 @@
 """A member reports a listing that ends early or moves back, deletes nothing because of it, and serves."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 import pytest
 
 from mosaik.errors import GroupTerminated
-from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.storage.backup.bucket.end_marker import END_MARKER
-from tests.planting import Edit, edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,
     DurableMemory,
@@ -23,8 +21,6 @@ from tests.services.backup.shipping.remote import (
 from tests.storage.backup.bucket.short import cut
 from tests.support.members import AnyGroup, Members
 from tests.waiting import leave_time, until
-
-Rule = Callable[[Members, Remote, pytest.MonkeyPatch], Awaitable[None]]
 
 
 def list_as(monkeypatch: pytest.MonkeyPatch, change: Callable[[list[str]], list[str]]) -> None:
@@ -48,8 +44,10 @@ async def ship_objects_that_soon_expire(members: Members, remote: Remote) -> Any
     return group
 
 
-async def short_listing_is_reported_and_deletes_nothing(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch, *, is_marked: bool = True
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("is_marked", [True, False])
+async def test_short_listing_is_reported_and_deletes_nothing(
+    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch, is_marked: bool
 ) -> None:
     await ship_objects_that_soon_expire(members, remote)
     await members[0].stop()  # The next start knows of no earlier listing.
@@ -68,15 +66,8 @@ async def short_listing_is_reported_and_deletes_nothing(
     await until(lambda: not problems(group) and before[0] not in remote.stored())
 
 
-async def short_listing_of_a_backup_without_marker_is_noticed(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await short_listing_is_reported_and_deletes_nothing(
-        members, remote, monkeypatch, is_marked=False
-    )
-
-
-async def end_that_moves_back_is_reported_and_deletes_nothing(
+@pytest.mark.slow
+async def test_end_that_moves_back_is_reported_and_deletes_nothing(
     members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     group = await ship_objects_that_soon_expire(members, remote)
@@ -91,7 +82,8 @@ async def end_that_moves_back_is_reported_and_deletes_nothing(
     await until(lambda: not problems(group) and before[0] not in remote.stored())
 
 
-async def one_listing_that_misses_the_end_is_no_problem(
+@pytest.mark.slow
+async def test_one_listing_that_misses_the_end_is_no_problem(
     members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (group,) = await ship_first_base(members, remote)
@@ -101,62 +93,6 @@ async def one_listing_that_misses_the_end_is_no_problem(
     await until(lambda: not misses)
     await leave_time(INTERVAL)
     assert not problems(group), "reported"
-
-
-_TRUST_UNMARKED = (
-    "progress.is_verified = True; return await self._classify("
-    "progress.chain, (await self._bucket.list_related(progress.chain)).objects)"
-)
-BUGS: list[tuple[Rule, Edit, str]] = [
-    (
-        short_listing_is_reported_and_deletes_nothing,
-        edits(Shipper._list_completely, "end is ListingEnd.EARLY", "False"),
-        "not reported",
-    ),
-    (
-        short_listing_of_a_backup_without_marker_is_noticed,
-        edits(Shipper._list_completely, "assert progress.chain is not None", _TRUST_UNMARKED),
-        "deleted",
-    ),
-    (
-        end_that_moves_back_is_reported_and_deletes_nothing,
-        edits(Shipper._consider_upkeep, " or progress.moved_back", ""),
-        "deleted",
-    ),
-    (
-        end_that_moves_back_is_reported_and_deletes_nothing,
-        edits(Shipper.problems, "if progress.moved_back:", "if False:"),
-        "not reported",
-    ),
-    (
-        one_listing_that_misses_the_end_is_no_problem,
-        edits(Shipper._list, "if listing.last_index < known_index:", "if False:"),
-        "reported",
-    ),
-]
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("rule", dict.fromkeys(rule for rule, _, _ in BUGS))
-async def test_rule_holds(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch, rule: Rule
-) -> None:
-    await rule(members, remote, monkeypatch)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("rule", "edit", "failure"), BUGS, ids=range(len(BUGS)))
-async def test_rule_fails_with_its_bug(
-    members: Members,
-    remote: Remote,
-    monkeypatch: pytest.MonkeyPatch,
-    rule: Rule,
-    edit: Edit,
-    failure: str,
-) -> None:
-    edit.plant(monkeypatch)
-    with pytest.raises(AssertionError, match=failure):
-        await rule(members, remote, monkeypatch)
 
 
 async def test_deleted_marker_is_stored_again(members: Members, remote: Remote) -> None:

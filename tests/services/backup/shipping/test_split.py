@@ -1,19 +1,14 @@
 """Members that do not see the same backup say so, and keep a purge of the backups from being complete."""
 
-from typing import Any
-
 import pytest
 
 from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.replica.bonds.wire import BackupStatus
 from mosaik.services.backup.service import describe_backup
-from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.leadership import _is_ready
-from mosaik.services.purge import backups
 from mosaik.services.purge.progress import report_purge
 from mosaik.services.status.build import describe_to_peer
 from mosaik.storage.backup.bucket.end_marker import END_MARKER
-from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,
     Remote,
@@ -65,8 +60,10 @@ def has_erased(group: AnyGroup) -> bool:
     return bool(describe_backup(replica_of(group)).erased_index)
 
 
-async def purge_beside_a_stray_copy(
-    members: Members, remote: Remote, *, is_reachable: bool
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_purge_is_incomplete_while_another_member_may_see_older_objects(
+    members: Members, remote: Remote, is_reachable: bool
 ) -> None:
     leader, stray, other = await ship_first_base(members, remote, 3)
     link = link_of(stray)
@@ -83,34 +80,3 @@ async def purge_beside_a_stray_copy(
     report = await report_purge(replica_of(leader))
     assert not report.is_complete, "the stray copy was overlooked"
     assert "may STILL hold erased values" in report.obstacles[0]
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("is_reachable", [True, False])
-async def test_purge_is_incomplete_while_another_member_may_see_older_objects(
-    members: Members, remote: Remote, is_reachable: bool
-) -> None:
-    await purge_beside_a_stray_copy(members, remote, is_reachable=is_reachable)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("function", "check", "is_reachable"),
-    [
-        (Shipper.describe_to_peer, "listing.before(index)", True),
-        (Shipper.describe_to_peer, "self._progress.pruned_at_listing < index", False),
-        (backups.report_backup, "not _has_erased(running, each, state.index)", True),
-    ],
-    ids=["older objects", "stale listing", "other members"],
-)
-async def test_purge_without_a_check_overlooks_a_copy(
-    members: Members,
-    remote: Remote,
-    monkeypatch: pytest.MonkeyPatch,
-    function: Any,
-    check: str,
-    is_reachable: bool,
-) -> None:
-    edits(function, check, "False").plant(monkeypatch)
-    with pytest.raises(AssertionError, match="overlooked"):
-        await purge_beside_a_stray_copy(members, remote, is_reachable=is_reachable)

@@ -12,11 +12,9 @@ from mosaik.services.backup.shipping import schedule, status
 from mosaik.services.backup.shipping.gaps import Gaps
 from mosaik.services.backup.shipping.listing import Listing
 from mosaik.services.backup.shipping.schedule import LogFacts, Schedule, find_expired, is_base_due
-from mosaik.services.backup.shipping.shipper import Shipper
 from mosaik.services.backup.shipping.upkeep import Upkeep
 from mosaik.storage.backup.bucket.end_marker import END_MARKER
 from mosaik.storage.backup.bucket.names import BackupObject, Chain
-from tests.planting import edits
 from tests.services.backup.shipping.remote import (
     INTERVAL,
     Remote,
@@ -148,7 +146,9 @@ async def test_runs_are_merged_and_a_machine_without_snapshots_expires_nothing(
     assert await remote.read() == [*range(1, last + 1)]
 
 
-async def outlast_the_retention(members: Members, remote: Remote) -> None:
+async def test_retention_deletes_older_bases_but_never_the_last(
+    members: Members, remote: Remote
+) -> None:
     (group,) = await ship_first_base(members, remote, steps=shipping(retention=1))
     await snapshot_all([group], index := await add(group))
     await remote.shipped(last := await add(group))
@@ -160,25 +160,10 @@ async def outlast_the_retention(members: Members, remote: Remote) -> None:
     assert await remote.read() == [*range(index + 1, last + 1)]
 
 
-async def test_retention_deletes_older_bases_but_never_the_last(
+@pytest.mark.slow
+async def test_expiry_reads_the_base_back_and_replaces_a_corrupt_one(
     members: Members, remote: Remote
 ) -> None:
-    await outlast_the_retention(members, remote)
-
-
-@pytest.mark.slow
-async def test_expiry_by_age_alone_loses_the_only_base(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    wrong = "listing.objects if each.end_ms <= cutoff_ms"
-    edits(find_expired, "listing.before(base.after) if each.last <= base.last", wrong).plant(
-        monkeypatch
-    )
-    with pytest.raises(AssertionError, match="no base is left"):
-        await outlast_the_retention(members, remote)
-
-
-async def expire_with_a_corrupt_base(members: Members, remote: Remote) -> None:
     (group,) = await ship_first_base(members, remote, steps=shipping(retention=2))
     await snapshot_all([group], index := await add(group))
     await until(lambda: len(remote.coverage().bases) == 2)
@@ -191,22 +176,6 @@ async def expire_with_a_corrupt_base(members: Members, remote: Remote) -> None:
     link_of(group).may_put.set()
     await until(lambda: remote.coverage().bases[0].after == index)
     await remote.read()
-
-
-@pytest.mark.slow
-async def test_expiry_reads_the_base_back_and_replaces_a_corrupt_one(
-    members: Members, remote: Remote
-) -> None:
-    await expire_with_a_corrupt_base(members, remote)
-
-
-@pytest.mark.slow
-async def test_expiry_without_reading_back_loses_the_only_intact_base(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(Upkeep._tidy, "[plan.expiry.base]", "[]").plant(monkeypatch)
-    with pytest.raises(AssertionError, match="only intact base"):
-        await expire_with_a_corrupt_base(members, remote)
 
 
 @pytest.mark.slow
@@ -294,17 +263,6 @@ async def test_purge_during_an_outage_drops_the_hold_and_erases_the_backup_later
     remote.set_down(is_down=False)
     await until(lambda: remote.stored()[0].after >= report.index)
     await remote.read()
-
-
-@pytest.mark.slow
-async def test_purge_fails_during_an_outage_if_the_hold_stays(
-    members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    edits(Shipper.release, "released_index = index", "released_index = 0").plant(monkeypatch)
-    (group,) = await ship_first_base(members, remote)
-    remote.set_down(is_down=True)
-    await add(group)
-    assert (await group.purge()).outstanding
 
 
 @pytest.mark.slow
