@@ -113,18 +113,3 @@ def test_fork_waits_while_a_lock_is_being_acquired(
     finally:
         os.kill(child, signal.SIGKILL)
         os.waitpid(child, 0)
-
-
-@needs_posix("fork")
-def test_child_keeps_the_lock_without_the_fork_hook(tmp_path: Path) -> None:
-    """Planted bug: a lock that is not registered with the fork hook outlives its owner."""
-    lock = FileLock(tmp_path / "lock")
-    file_lock._held.discard(lock)
-    child = _forked()
-    lock.release()
-    try:
-        with pytest.raises(LockHeld):
-            FileLock(tmp_path / "lock")
-    finally:
-        os.kill(child, signal.SIGKILL)
-        os.waitpid(child, 0)

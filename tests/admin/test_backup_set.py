@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -23,7 +22,7 @@ from mosaik.errors import (
 from mosaik.machines import Counter
 from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.data_dir.unrestored import Unrestored
-from tests.planting import Change, returns, skips
+from tests.planting import detection_test, returns, skips
 from tests.storage.stores import require
 from tests.support.fakes import fast
 from tests.support.members import Members, Settings
@@ -132,17 +131,15 @@ async def test_node_backup_fails_if_one_group_has_failed(members: Members) -> No
     await member.stop()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("scenario", "change"),
-    [
-        (test_group_that_was_not_restored_is_refused_until_it_is, skips(Unrestored.add)),
-        (test_restore_never_overwrites_a_group, returns(copy._is_blank, True)),
-    ],
+test_planted_bug_is_detected = detection_test(
+    {
+        "a missing group starts empty": (
+            test_group_that_was_not_restored_is_refused_until_it_is,
+            skips(Unrestored.add),
+        ),
+        "a restore overwrites a group": (
+            test_restore_never_overwrites_a_group,
+            returns(copy._is_blank, True),
+        ),
+    }
 )
-async def test_planted_bug_is_detected(
-    scenario: Callable[[], Awaitable[None]], change: Change, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    change.plant(monkeypatch)
-    with pytest.raises(pytest.fail.Exception):
-        await scenario()

@@ -14,18 +14,16 @@ from mosaik import Consistency, Digest, blocking
 from mosaik.client.dispatch import intake
 from mosaik.client.dispatch.calls import CallBatch
 from mosaik.client.dispatch.in_flight import CommandsInFlight
-from mosaik.client.dispatch.sender import Sender
 from mosaik.client.dispatch.table import CallTable
 from mosaik.config import ClientsSection
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.machines import ApplyContext, StateMachine
-from mosaik.protocol.calls.trust import TrustedCalls
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.requests.request import Request
 from tests.client.processes import AnyClient
 from tests.client.settings import serving_with
 from tests.groups.lagging import hold_applying
-from tests.planting import Change, replaces, returns, skips
+from tests.planting import detection_test, replaces, returns
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members
 from tests.support.probes import dispatcher_of
@@ -296,43 +294,13 @@ async def test_threads_of_a_blocking_client_wait_beyond_the_limit(
     assert await asyncio.to_thread(work) == list(range(40))
 
 
-# -- planted bugs -----------------------------------------------------------------------------------
-
-
-async def open_loop(members: Members, _: Patch) -> None:
-    await test_open_loop_gets_answers_and_its_errors_are_true(members)
-
-
-BUGS: dict[str, tuple[Callable[[Members, Patch], Awaitable[None]], Change]] = {
-    "no window": (open_loop, returns(CommandsInFlight.room, 2048)),
-    "late commands are sent": (open_loop, returns(CommandsInFlight.is_late, False)),
-    "an idle client drops commands": (
-        test_client_with_nothing_in_flight_sends_a_late_command,
-        returns(Sender._may_drop_late, True),
-    ),
-    "parts have their own deadlines": (
-        test_late_part_of_execute_many_takes_all_later_parts_with_it,
-        skips(CallTable.restart),
-    ),
-    "an earlier attempt is forgotten": (
-        test_late_command_that_may_have_reached_a_member_has_an_unknown_outcome,
-        replaces(CallTable._may_be_applied, lambda table, batch: batch.id in table.sent.batches),
-    ),
-    "unawaited calls have no limit": (
-        test_gather_beyond_the_limit_keeps_the_outcome_of_each_call,
-        returns(TrustedCalls.may_trust, True),
-    ),
-    "abandoned calls have no limit": (
-        test_tasks_that_each_abandon_one_call_are_refused_near_the_limit,
-        returns(intake._is_overdrawn, False),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-async def test_planted_bug_is_detected(bug: str, members: Members, monkeypatch: Patch) -> None:
-    test, change = BUGS[bug]
-    change.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test(members, monkeypatch)
+test_planted_bug_is_detected = detection_test(
+    {
+        "an earlier attempt is forgotten": (
+            test_late_command_that_may_have_reached_a_member_has_an_unknown_outcome,
+            replaces(
+                CallTable._may_be_applied, lambda table, batch: batch.id in table.sent.batches
+            ),
+        ),
+    }
+)

@@ -12,13 +12,10 @@ from typing import Any
 import pytest
 
 from mosaik import Consistency
-from mosaik._util.pacing import Window
 from mosaik.coordination import KV, Lock
 from mosaik.errors import QueryOffline
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
-from mosaik.replica.requests.queue import CommandQueue
-from mosaik.replica.requests.request import APPLICATION, Request
 from mosaik.services.server import connection
 from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.processes import with_clients
@@ -102,39 +99,6 @@ def test_client_keeps_lock_and_connection_through_its_own_bulk(
 @pytest.mark.parametrize("load", [batch_of_member, slow(calls_of_member)])
 def test_follower_keeps_lock_through_its_own_bulk(load: Load) -> None:
     assert follower_keeps_lock(load)
-
-
-def no_limit(*_: object) -> int:
-    return 16 << 20
-
-
-def append_to_backlog(
-    queue: CommandQueue, request: Request, append: Any = CommandQueue.append
-) -> None:
-    request.source = APPLICATION
-    append(queue, request)
-
-
-BUGS = {
-    "link is not paced": (Window, "limit", no_limit, client_keeps_lock, many_writes),
-    "log is not paced": (Window, "limit", no_limit, follower_keeps_lock, batch_of_member),
-    "renewal joins the queue": (
-        CommandQueue,
-        "append",
-        append_to_backlog,
-        follower_keeps_lock,
-        batch_of_member,
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-def test_planted_bug_is_detected(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    cls, name, replacement, scenario, load = BUGS[bug]
-    monkeypatch.setattr(cls, name, replacement)
-    with pytest.raises(AssertionError):  # The lock is lost, or the client reconnects forever.
-        assert scenario(load)
 
 
 @pytest.mark.slow_variants

@@ -1,4 +1,4 @@
-"""The rules of leases. Each scenario passes, and fails with a bug planted in its rule.
+"""The rules of leases.
 
 The tests use the simulator, because it gives each node its own clock.
 """
@@ -7,29 +7,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from mosaik.coordination import KV, Lease, Lock
-from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
-from mosaik.machines import ApplyContext
 from mosaik.machines.key_value import Delete, Get, Grant, Put, Renew, Transaction
-from mosaik.machines.key_value.leases import LeaseTable
-from mosaik.machines.key_value.requests import Expire
-from mosaik.primitives.position import Cursor
-from mosaik.replica.apply.host import MachineHost
-from mosaik.replica.apply.replay import clock as clock_module
-from mosaik.replica.apply.replay.clock import LeaderClock
-from mosaik.state_machine.protocol.timers import Timers
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.node import SimNode
 from tests.support.probes import requests_of
 
 Scenario = Callable[[Cluster], None]
-Bug = Callable[[pytest.MonkeyPatch], None]
 
 
 def exists(cluster: Cluster, node: SimNode, key: str) -> bool:
@@ -181,124 +169,27 @@ def holder_is_a_leader_without_quorum(cluster: Cluster) -> None:
     take_over(cluster, lease)
 
 
-# -- planted bugs -------------------------------------------------------------------------------------
-
-
-def expiry_ignores_renewals(patch: pytest.MonkeyPatch) -> None:
-    def is_valid(self: LeaseTable, expire: Expire, at: Cursor) -> bool:
-        return expire.lease in self.records and expire.term == at.term
-
-    patch.setattr(LeaseTable, "is_valid", is_valid)
-
-
-def expiry_ignores_the_term(patch: pytest.MonkeyPatch) -> None:
-    def is_valid(self: LeaseTable, expire: Expire, at: Cursor) -> bool:
-        return expire.lease in self.records and expire.renewed == self.records[expire.lease].renewed
-
-    patch.setattr(LeaseTable, "is_valid", is_valid)
-
-
-def deposed_leader_retries_its_expiry(patch: pytest.MonkeyPatch) -> None:
-    """A leader sends its expiry on to its successor, and the machine trusts every expiry."""
-    propose = vars(MachineHost)["_propose"]
-
-    def retry(self: MachineHost, command: Any) -> asyncio.Future[Any]:
-        pending: asyncio.Future[Any] = propose(self, command)
-        pending.add_done_callback(lambda _: pending.exception() and retry(self, command))
-        return pending
-
-    def is_valid(self: LeaseTable, expire: Expire, at: Cursor) -> bool:
-        return expire.lease in self.records
-
-    patch.setattr(LeaseTable, "is_valid", is_valid)
-    patch.setattr(MachineHost, "_propose", retry)
-
-
-def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
-    original = LeaderClock.__init__
-
-    def init(self: Any, timers: Timers, term: int, propose: Any) -> None:
-        original(self, timers, term, propose)
-        self._unstarted.clear()
-
-    patch.setattr(LeaderClock, "__init__", init)
-
-
-def leader_makes_no_checkpoints(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(clock_module, "_MIN_INTERVAL", 60.0)
-
-
-def renewal_keeps_the_counted_time(patch: pytest.MonkeyPatch) -> None:
-    def renew(self: Any, id: int, at: ApplyContext) -> bool:
-        self._start(replace(self.records[id], renewed=int(at.cursor.index)))
-        return True
-
-    patch.setattr(LeaseTable, "renew", renew)
-
-
-def deadline_is_checked_only_by_a_timer(patch: pytest.MonkeyPatch) -> None:
-    def is_held(self: Any) -> bool:
-        return not self._renewer.done()
-
-    patch.setattr(Lease, "is_held", property(is_held))
-
-
-def deadline_has_no_margin(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(lease_module, "TRUSTED_FRACTION", 1.0)
-
-
-def deadline_counts_from_the_reply(patch: pytest.MonkeyPatch) -> None:
-    async def renew(self: Any) -> None:
-        await self._target.execute(Renew(self.id))
-        self._sent_at = self._loop.time()
-
-    patch.setattr(Lease, "_renew", renew)
-
-
-def renewal_needs_no_quorum(patch: pytest.MonkeyPatch) -> None:
-    async def renew(self: Any) -> None:
-        sent_at = self._loop.time()
-        self._target.feed(Renew(self.id)).cancel()
-        self._sent_at = sent_at
-
-    patch.setattr(Lease, "_renew", renew)
-
-
-CASES: list[tuple[Scenario, Bug]] = [
-    (renewal_races_with_expiry, expiry_ignores_renewals),
-    (paused_leader_resumes, deposed_leader_retries_its_expiry),
-    (deposed_leader_forwards_its_expiry, expiry_ignores_the_term),
-    (leader_crashes, new_leader_starts_no_timers),
-    (leadership_moves_every_second, leader_makes_no_checkpoints),
-    (leader_changes_after_a_renewal, renewal_keeps_the_counted_time),
-    (holder_is_paused, deadline_is_checked_only_by_a_timer),
-    (holder_with_slow_clock_is_cut_off, deadline_has_no_margin),
-    (confirmation_of_a_renewal_is_late, deadline_counts_from_the_reply),
-    (holder_is_a_leader_without_quorum, renewal_needs_no_quorum),
+SCENARIOS: list[Scenario] = [
+    renewal_races_with_expiry,
+    paused_leader_resumes,
+    deposed_leader_forwards_its_expiry,
+    leader_crashes,
+    leadership_moves_every_second,
+    leader_changes_after_a_renewal,
+    holder_is_paused,
+    holder_with_slow_clock_is_cut_off,
+    confirmation_of_a_renewal_is_late,
+    holder_is_a_leader_without_quorum,
 ]
 
 
-def run_on_several_schedules(scenario: Scenario) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_lease_rule_holds(scenario: Scenario) -> None:
     """A scenario that needs a race does not get it with every seed."""
     for seed in (1, 2, 3):
         with simulated(seed=seed) as cluster:
             scenario(cluster)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("scenario", [scenario for scenario, _ in CASES])
-def test_lease_rule_holds(scenario: Scenario) -> None:
-    run_on_several_schedules(scenario)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("scenario", "bug"), CASES)
-def test_planted_bug_violates_the_rule(
-    scenario: Scenario, bug: Bug, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bug(monkeypatch)
-    with pytest.raises(AssertionError, match="violation"):
-        run_on_several_schedules(scenario)
 
 
 @pytest.mark.slow

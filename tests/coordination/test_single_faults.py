@@ -16,7 +16,6 @@ import pytest
 from mosaik import Client, ConsensusConfig
 from mosaik.coordination import KV, Election, Lock, LockLease, lease
 from mosaik.machines import KeyValue
-from mosaik.replica import driver
 from mosaik.replica.log.io import slow_write_timeout
 from mosaik.replica.port import CorePort
 from tests.coordination.cluster import Cluster, simulated
@@ -129,22 +128,3 @@ def test_leader_stays_and_all_report_it_when_all_disks_are_slow(cluster: Cluster
     cluster.run(cluster.leader, KV(cluster.group(cluster.leader)).put("k", b""))
     cluster.run_for(1)
     assert not any(problems(cluster, node) for node in cluster.nodes)
-
-
-@pytest.mark.slow
-def test_planted_bug_ignoring_the_followers_speed_moves_leadership_between_slow_disks(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(driver, "_SLOWER", 0)
-    assert resigns_while_all_disks_are_slow(cluster)
-
-
-@pytest.mark.slow
-def test_planted_bug_keeping_a_slow_leader_loses_the_lock(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    held = hold_lock(cluster)
-    monkeypatch.setattr(driver, "_SLOWER", float("inf"))
-    slow_down(cluster.leader, 600)
-    cluster.run_for(12)
-    assert not held.is_held

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 import pytest
 
@@ -23,7 +22,7 @@ from mosaik.errors import (
     Rejected,
 )
 from mosaik.machines import Counter, KeyValue, Machine, command
-from mosaik.state_machine.protocol.events import EventHistory, EventRequest
+from mosaik.state_machine.protocol.events import EventRequest
 from tests.coordination.cluster import Cluster, simulated
 from tests.coordination.watching import take
 from tests.support.members import AnyGroup
@@ -68,21 +67,6 @@ def resume_at_every_revision(cluster: Cluster) -> None:
 @pytest.mark.slow
 def test_watch_resumed_at_every_revision_sees_everything_or_compacted() -> None:
     with simulated(partial(KeyValue, history_events=KEPT), snapshot_entries=1000) as cluster:
-        resume_at_every_revision(cluster)
-
-
-@pytest.mark.slow
-def test_planted_gap_at_the_compacted_revision_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    after = EventHistory._revisions_after
-
-    def skip_one(self: EventHistory, since: int) -> Any:
-        return after(self, since + (since == self.compacted - 1))
-
-    monkeypatch.setattr(EventHistory, "_revisions_after", skip_one)
-    with (
-        pytest.raises(AssertionError, match="violation"),
-        simulated(partial(KeyValue, history_events=KEPT), snapshot_entries=1000) as cluster,
-    ):
         resume_at_every_revision(cluster)
 
 

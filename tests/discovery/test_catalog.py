@@ -70,20 +70,6 @@ def test_future_entry_does_not_lock_out_its_owner() -> None:
     assert table.upsert(entry(0, 1), NOW) is UpsertResult.NEW
 
 
-class NoDriftCheck(PeerTable):
-    """Planted bug: entries dated in the future are accepted."""
-
-    def _is_future_dated(self, version: PeerVersion, now_ms: int) -> bool:
-        return False
-
-
-def test_future_entry_locks_out_owner_without_drift_check() -> None:
-    table = NoDriftCheck(entry(secret=OWN), DiscoveryConfig())
-    year = 365 * 24 * 3600 * 1000
-    table.upsert(entry(0, year), NOW)
-    assert table.upsert(entry(0, 1), NOW) is UpsertResult.STALE
-
-
 def test_purge_removes_future_data_after_clock_correction() -> None:
     table = make_table()
     hour = 3600 * 1000

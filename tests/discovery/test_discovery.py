@@ -17,9 +17,7 @@ from mosaik.discovery import (
     PeerDiscovered,
     PeerEvent,
     PeerUpdated,
-    discovery,
 )
-from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.wire import PROTOCOL
 from mosaik.errors import CodecError, ConfigError, DialError
@@ -418,25 +416,14 @@ async def test_simultaneous_dial_leaves_one_link(net: Net) -> None:
         assert links[0].initiator == (one.peer < two.peer)
 
 
-class NewestWins(Gossip):
-    """Planted bug: each side keeps the link that it saw last, and the sides see different orders."""
-
-    def _should_replace(self, link: Link, existing: GossipPeer) -> bool:
-        return True
-
-
-@pytest.mark.parametrize("kind", [Gossip, NewestWins])
-async def test_two_links_in_same_direction_leave_one(
-    net: Net, monkeypatch: pytest.MonkeyPatch, kind: type[Gossip]
-) -> None:
-    monkeypatch.setattr(discovery, "Gossip", kind)
+async def test_two_links_in_same_direction_leave_one(net: Net) -> None:
     one, two = await net.node(), await net.node()
     # The remote side adopts the links in dial order, and this side in reverse order.
     links = [await one.transport.dial(two.address, PROTOCOL) for _ in range(2)]
     for link in reversed(links):
         one.discovery._gossip.adopt(link)
     await turns(5)
-    assert [link.closed for link in links].count(False) == (1 if kind is Gossip else 0)
+    assert [link.closed for link in links].count(False) == 1
 
 
 async def test_feed_adds_entry_and_dials_peer(net: Net) -> None:

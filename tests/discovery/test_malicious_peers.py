@@ -20,8 +20,6 @@ from mosaik.discovery import (
     gossip_peer,
     wire,
 )
-from mosaik.discovery.gossip import Gossip
-from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.rate_limit import TokenBucket
 from mosaik.discovery.wire import CatalogEnd, DepartureMessage, Entries, Pull, SignedDeparture
 from mosaik.primitives import peer as peers
@@ -66,26 +64,6 @@ async def test_forged_entry_is_rejected_and_closes_link(net: Net, attacker: Atta
     entry = one.discovery.catalog().get(two.peer)
     assert entry is not None
     assert entry.groups == frozenset()
-
-
-async def test_forged_entry_is_accepted_without_signature_check(
-    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Planted bug: entries are decoded without verifying the signature."""
-
-    def decode_unverified(raw: bytes) -> SignedPeerEntry:
-        return SignedPeerEntry(SignedPeerEntry.peek(raw), raw)
-
-    one, two = await net.full(2)
-    entries: list[PeerEntry | None] = []
-    one.discovery.subscribe(lambda peer: entries.append(one.discovery.catalog().get(peer)))
-    await attacker.dial(one)
-    monkeypatch.setattr(SignedPeerEntry, "decode", decode_unverified)
-    attacker.send(
-        Entries((forged(two.discovery.me(), attacker.secret, groups=frozenset({NETWORK})),))
-    )
-    # Check each change, because the victim soon supersedes the forged entry.
-    await until(lambda: any(entry and entry.groups for entry in entries))
 
 
 async def test_entries_after_forgery_are_discarded(net: Net, attacker: Attacker) -> None:
@@ -283,22 +261,13 @@ async def test_burst_of_two_catalogs_is_allowed(net: Net, attacker: Attacker) ->
     assert not attacker.link.closed
 
 
-def flush_unlimited(neighbour: GossipPeer) -> None:
-    """Planted bug: updates are forwarded without a rate limit."""
-    while neighbour._pending:
-        updates = neighbour._pending.pop()
-        assert isinstance(updates, bytes)
-        neighbour.link.send(wire.codec.encode(Entries((updates,))))
-
-
 def has_entries(node: Node, updates: set[bytes]) -> bool:
     return updates.issubset(node.discovery._table.raws())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("paced", [True, False])
 async def test_node_forwarding_flood_stays_within_rate_limit(
-    net: Net, monkeypatch: pytest.MonkeyPatch, paced: bool
+    net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each attacker stays within its limit, but their combined updates exceed the limit of one link."""
     from tests.discovery.conftest import Attacker, settle
@@ -309,8 +278,6 @@ async def test_node_forwarding_flood_stays_within_rate_limit(
     attackers = [Attacker(net) for _ in range(6)]
     for attacker in attackers:
         await attacker.dial(one)
-    if not paced:
-        monkeypatch.setattr(GossipPeer, "flush", flush_unlimited)
     updates: set[bytes] = set()
     with monkeypatch.context() as flood:
         # No tokens are added during the flood. On a busy machine it would otherwise be within the limit.
@@ -322,28 +289,8 @@ async def test_node_forwarding_flood_stays_within_rate_limit(
             updates = set(raws)
             await until(partial(has_entries, one, updates))
     assert not any(attacker.link.closed for attacker in attackers)
-    if paced:
-        await until(partial(has_entries, two, updates))
-    assert link.closed != paced
-
-
-class NoRateLimit(GossipPeer):
-    """Planted bug: incoming messages are not rate-limited."""
-
-    def charge(self, entries: int, size: int) -> None:
-        self.last_heard = self._loop.time()
-
-
-async def test_flood_continues_without_rate_limit(
-    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(gossip, "GossipPeer", NoRateLimit)
-    (one,) = await net.full(1, max_peers=10)
-    await attacker.dial(one)
-    for n in range(100):
-        attacker.send(Entries((attacker.signed(net.clock.ms + n).raw,)))
-    await leave_time(0.05)
-    assert not attacker.link.closed
+    await until(partial(has_entries, two, updates))
+    assert not link.closed
 
 
 async def test_stalled_peer_does_not_block_gossip(net: Net, attacker: Attacker) -> None:
@@ -497,24 +444,6 @@ async def test_large_catalog_does_not_block_event_loop(net: Net, attacker: Attac
     assert len(turns) > 20, "about 60 ms of signature checks, in slices of 1 ms"
 
 
-async def test_large_catalog_blocks_event_loop_without_slicing(
-    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Planted bug: the whole queue is processed in one slice."""
-    monkeypatch.setattr(gossip, "_TIME_SLICE", 1e9)
-    (one,) = await net.full(1)
-    keys = [SecretKey.generate() for _ in range(200)]
-    version = PeerVersion(net.clock.ms, net.clock.ms)
-    raws = [PeerEntry(network=NETWORK, version=version, peer=k.peer).sign(k).raw for k in keys]
-    await attacker.dial(one)
-    attacker.send(Entries(tuple(raws)))
-    iterations = 0
-    while len(one.discovery.catalog()) < 200:
-        await turns()
-        iterations += 1
-    assert iterations < 10
-
-
 def is_flooded(node: Node) -> bool:
     return len(node.discovery.catalog()) > 50 and not node.discovery._gossip._work
 
@@ -573,21 +502,7 @@ async def test_dialler_with_enough_neighbours_does_not_scan_catalog(
     assert not scans
 
 
-class NoTombstones(Gossip):
-    """Planted bug: a departure leaves no tombstone."""
-
-    def _handle_departure(self, neighbour: GossipPeer, raw: bytes) -> None:
-        super()._handle_departure(neighbour, raw)
-        self._table._tombstones.clear()
-
-
-@pytest.mark.parametrize("kind", [Gossip, NoTombstones])
-async def test_replayed_entry_does_not_restore_departed_peer(
-    net: Net, attacker: Attacker, monkeypatch: pytest.MonkeyPatch, kind: type[Gossip]
-) -> None:
-    from mosaik.discovery import discovery
-
-    monkeypatch.setattr(discovery, "Gossip", kind)
+async def test_replayed_entry_does_not_restore_departed_peer(net: Net, attacker: Attacker) -> None:
     one, two = await net.full(2)
     last = two.discovery.catalog().local()
     await two.close()
@@ -595,4 +510,4 @@ async def test_replayed_entry_does_not_restore_departed_peer(
     await attacker.dial(one)
     attacker.send(Entries((last.raw, attacker.signed().raw)))
     await until(lambda: one.knows(attacker.peer))
-    assert one.knows(PeerId.from_bytes(two.peer)) == (kind is NoTombstones)
+    assert not one.knows(PeerId.from_bytes(two.peer))

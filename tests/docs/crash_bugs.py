@@ -1,12 +1,13 @@
 """Bugs of an application, which the opening test of the crash-recovery guide must catch.
 
-Each is an edit of the guide's ``bank.py`` or of ``examples/journal.py``, since the nodes import those files.
+Each replaces a class of the guide's ``bank.py`` or of ``examples/journal.py`` by its name. The new class is
+appended to the file, since the nodes import it.
 """
 
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -16,20 +17,16 @@ __all__ = ["BUGS"]
 
 
 class ApplicationBug(NamedTuple):
-    """Replacements in a file, and the patterns that the failed test's report must contain."""
+    """Code for the end of a file, and the patterns that the failed test's report must contain."""
 
     file: str
-    edits: Mapping[str, str]
+    code: str
     clues: Sequence[str]
 
     def plant(self, directory: Path) -> None:
         shutil.copy(ROOT / "examples" / "journal.py", directory)
-        text = (directory / self.file).read_text()
-        for right, wrong in self.edits.items():
-            if right not in text:
-                raise LookupError(f"{self.file} no longer contains {right!r}")
-            text = text.replace(right, wrong)
-        (directory / self.file).write_text(text)
+        with (directory / self.file).open("a") as file:
+            file.write(self.code)
 
 
 #: Only the leader runs a `Machine`'s commands, so this bug needs a `StateMachine` in its place.
@@ -66,35 +63,71 @@ class Bank(StateMachine[tuple[str, str, int], str, int]):
 
     def query(self, query):
         return self.accounts.get(query, 0)
+"""
+
+_BANK_WITH_A_GLOBAL: Final = """
+ACCOUNTS = {}
 
 
-class Unused("""
+class Bank(Machine, name="bank"):
+    accounts: dict[str, int] = {}
 
-_TRANSACTION: Final = "with self.db:  # one transaction"
+    @command
+    def pay(self, payer: str, payee: str, amount: int) -> int:
+        ACCOUNTS[payer] = self.balance(payer) - amount
+        ACCOUNTS[payee] = self.balance(payee) + amount
+        return ACCOUNTS[payer]
+
+    @query
+    def balance(self, account: str) -> int:
+        return ACCOUNTS.get(account, 0)
+"""
+
+_BUFFERING_JOURNAL: Final = """
+class Journal(Journal):
+    def write(self, batch):
+        self.db.executemany("DELETE FROM entries WHERE id BETWEEN ? AND ?", batch.delete)
+        self.db.executemany("REPLACE INTO entries VALUES (?, ?)", batch.entries)
+        self.db.execute("REPLACE INTO state VALUES (0, ?)", (batch.state,))
+
+    def close(self):
+        self.db.commit()
+        super().close()
+"""
+
+_RAISING_JOURNAL: Final = """
+class Journal(Journal):
+    def write(self, batch):
+        if any(index == 20 for index, _ in batch.entries):
+            self.db.checkpoint()
+        super().write(batch)
+"""
+
+_JOURNAL_WITHOUT_DELETIONS: Final = """
+from types import SimpleNamespace
+
+
+class Journal(Journal):
+    def write(self, batch):
+        super().write(SimpleNamespace(delete=[], entries=batch.entries, state=batch.state))
+"""
 
 BUGS: Final = {
     "store-buffers": ApplicationBug(
-        "journal.py",
-        {_TRANSACTION: "if True:", "self.db.close()": "self.db.commit()\n        self.db.close()"},
-        ["the store is empty, but", "mosaik storage check"],
+        "journal.py", _BUFFERING_JOURNAL, ["the store is empty, but", "mosaik storage check"]
     ),
     "store-raises": ApplicationBug(
         "journal.py",
-        {
-            _TRANSACTION: "if any(index == 20 for index, _ in batch.entries):\n"
-            f"            self.db.checkpoint()\n        {_TRANSACTION}"
-        },
+        _RAISING_JOURNAL,
         [r"write\(\) raised AttributeError", r"journal.py:\d+: self.db.checkpoint"],
     ),
     "store-ignores-deletions": ApplicationBug(
-        "journal.py", {"batch.delete": "[]"}, ["must first delete each range"]
+        "journal.py", _JOURNAL_WITHOUT_DELETIONS, ["must first delete each range"]
     ),
     "state-in-a-global": ApplicationBug(
-        "bank.py",
-        {"self.accounts": "ACCOUNTS", "class Bank(": "ACCOUNTS = {}\n\n\nclass Bank("},
-        [r"assert 0 == \d+", "state outside the machine"],
+        "bank.py", _BANK_WITH_A_GLOBAL, [r"assert 0 == \d+", "state outside the machine"]
     ),
     "nondeterministic-apply": ApplicationBug(
-        "bank.py", {"class Bank(": _BANK_WITH_A_CLOCK}, ["the replicas differ in paid_at"]
+        "bank.py", _BANK_WITH_A_CLOCK, ["the replicas differ in paid_at"]
     ),
 }

@@ -9,18 +9,29 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-#: A line of ``book.py``, and what replaces it.
+#: A method that replaces the one of its name in ``book.py``.
 BUGS = {
-    "restore forgets": ('self.queues = {"buy": buys, "sell": sells}', "self.reset()"),
-    "restore reverses a queue": ('{"buy": buys,', '{"buy": buys[::-1],'),
-    "snapshot reads the live state": (
-        "in [list(queue) for queue in self.queues.values()]:",
-        "in self.queues.values():",
-    ),
-    "apply iterates over a set": (
-        "return fills",
-        "return [it for maker in {it.maker for it in fills} for it in fills if it.maker == maker]",
-    ),
+    "restore forgets": """
+    def restore(self, chunks):
+        super().restore(chunks)
+        self.reset()
+    """,
+    "restore reverses a queue": """
+    def restore(self, chunks):
+        super().restore(chunks)
+        self.queues["buy"].reverse()
+    """,
+    "snapshot reads the live state": """
+    @copies_state
+    def snapshot(self):
+        for queue in self.queues.values():
+            yield msgpack.encode(queue)
+    """,
+    "apply iterates over a set": """
+    def apply(self, command, context):
+        fills = super().apply(command, context)
+        return [it for maker in {it.maker for it in fills} for it in fills if it.maker == maker]
+    """,
 }
 _CRASH_TEST = "tests/test_book.py::test_no_order_is_lost_in_crashes[sqlite]"
 _CHECK_MACHINE = "tests/test_book.py::test_generated_orders_never_cross_the_book"
@@ -42,10 +53,8 @@ def test_order_book_with_a_planted_bug_fails_its_test(
     tmp_path: Path, bug: str, test: str, report: str
 ) -> None:
     example = shutil.copytree(ROOT / "examples" / "order-book", tmp_path / "example")
-    correct, wrong = BUGS[bug]
-    source = (example / "book.py").read_text()
-    assert source.count(correct) == 1
-    (example / "book.py").write_text(source.replace(correct, wrong))
+    with (example / "book.py").open("a") as file:
+        file.write(f"\nclass OrderBook(OrderBook):{BUGS[bug]}")
     command = [sys.executable, "-m", "pytest", test, f"--basetemp={tmp_path / 'run'}"]
     run = subprocess.run(command, cwd=example, capture_output=True, text=True, timeout=380)
     errors = [line for line in run.stdout.splitlines() if line.startswith("E ")]

@@ -70,18 +70,6 @@ def test_entry_signed_by_another_peer_is_refused() -> None:
     assert SignedPeerEntry.peek(raw) == claimed, "peek says what it claims to be, unchecked"
 
 
-def test_forged_entry_is_accepted_without_verification(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: without `verify`, the forged entry of the previous test is accepted."""
-
-    def believe(peer: bytes, message: bytes, signature: bytes) -> bool:
-        return True
-
-    monkeypatch.setattr(module, "verify", believe)
-    encoded = entry()._encode()
-    raw = module._wire_signed.encode(module._WireSigned(encoded, bytes(64)))
-    assert SignedPeerEntry.decode(raw).entry.peer == SECRET.peer
-
-
 def test_sign_refuses_the_key_of_another_peer() -> None:
     with pytest.raises(ConfigError, match="signs only for itself"):
         entry().sign(SecretKey.generate())

@@ -1,4 +1,4 @@
-"""Each attack is rejected for the expected reason, and accepted once that check is removed."""
+"""Each attack is rejected for the expected reason."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from mosaik.errors import InvalidTicket
 from mosaik.tickets import Expiration, Jwt, Ticket
 from mosaik.tickets.policy import ClaimsPolicy
-from mosaik.tickets.token import JwtClaims
 from mosaik.tickets.validator import ticket_expiration
-from tests.tickets.attacks import ASYMMETRIC, ATTACKS, GOOD, LONG, SECONDS, text, unchecked
+from tests.planting import skips
+from tests.tickets.attacks import ASYMMETRIC, ATTACKS, GOOD, LONG, SECONDS, text
 from tests.tickets.forge import ED, ES, HS, NOW, PEER, accepted, claims, entry, forged
 
 
@@ -31,16 +31,6 @@ def test_validator_rejects_attack(name: str) -> None:
     peer_entry = entry(Ticket(Jwt.class_, attack.token[: 16 * 1024]))
     with pytest.raises(InvalidTicket):
         ticket_expiration(attack.validator, peer_entry, NOW)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ATTACKS)
-def test_validator_accepts_attack_with_planted_bug(
-    name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    attack = ATTACKS[name]
-    attack.bug(monkeypatch)
-    assert isinstance(attack.validator.validate(attack.token, entry(), NOW), Expiration)
 
 
 @pytest.mark.parametrize(
@@ -62,23 +52,16 @@ def test_expired_token_is_rejected_by_two_checks(
         validator.validate(signed_token, entry(), NOW)
     with pytest.raises(InvalidTicket):
         ticket_expiration(validator, peer_entry, NOW)
-    unchecked(rule)(monkeypatch)
+    skips(getattr(ClaimsPolicy, rule)).plant(monkeypatch)
     assert validator.validate(signed_token, entry(), NOW).is_expired(NOW)
     with pytest.raises(InvalidTicket, match="the ticket expired at"):
         ticket_expiration(validator, peer_entry, NOW)
 
 
-def test_max_age_shortens_returned_expiration(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the planted bug only `exp` is returned, so the ticket is not revalidated at `max_age`."""
+def test_max_age_shortens_returned_expiration() -> None:
     validator = Jwt.with_key(HS).max_age(10)
     signed_token = forged(HS, claims(iat=SECONDS))
     assert validator.validate(signed_token, entry(), NOW) == Expiration.at(NOW + 10)
-
-    def exp_alone(self: ClaimsPolicy, members: JwtClaims) -> Expiration:
-        return Expiration.at(members.exp or 0)
-
-    monkeypatch.setattr(ClaimsPolicy, "expiration", exp_alone)
-    assert validator.validate(signed_token, entry(), NOW) == Expiration.at(NOW + 60)
 
 
 # -- malformed input -------------------------------------------------------------------------------

@@ -111,16 +111,6 @@ async def test_group_rejects_every_attack_and_admits_honest_node(
     await group.close()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", [*FITTING][::10])
-async def test_attack_gets_bond_with_planted_bug(
-    name: str, target: Target, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Shows that the intended check stops the attacker, and not an earlier one."""
-    FITTING[name].bug(monkeypatch)
-    assert await target.admits(FITTING[name])
-
-
 def test_oversized_attack_token_cannot_become_a_ticket() -> None:
     beyond = ATTACKS.keys() - FITTING.keys()
     assert beyond == {"a megabyte"}

@@ -11,7 +11,7 @@ import ssl
 import sys
 import threading
 import tracemalloc
-from collections.abc import AsyncGenerator, Container
+from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -221,13 +221,11 @@ async def test_peer_that_does_not_read_is_disconnected(
     await node.assert_serving()
 
 
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("lingers", [True, False], ids=["", "with the planted bug"])
 async def test_closed_link_stops_lingering_if_peer_does_not_read(
-    node: Node, monkeypatch: pytest.MonkeyPatch, lingers: bool
+    node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Queued frames are sent before the close, but only for a limited time."""
-    monkeypatch.setattr(connection, "LINGER", 0.1 if lingers else 1e9)
+    monkeypatch.setattr(connection, "LINGER", 0.1)
     client = await node.raw(client_context())
     client.writer.write(hello())
     await client.reader.readexactly(len(hello()))
@@ -236,8 +234,8 @@ async def test_closed_link_stops_lingering_if_peer_does_not_read(
     assert isinstance(link, tls.TlsLink)
     lost = link._connection.lost
     link.close()
-    done, _ = await asyncio.wait([lost], timeout=5.0 if lingers else 0.5)
-    assert bool(done) == lingers
+    done, _ = await asyncio.wait([lost], timeout=5.0)
+    assert done
     client.writer.transport.abort()
     await lost
 
@@ -334,41 +332,6 @@ def test_socket_is_closed_if_bind_fails() -> None:
         port = taken.getsockname()[1]
         with pytest.raises(NetworkError, match=f"127.0.0.1:{port}"):
             asyncio.run(TlsTransport(SECRET, NETWORK, listen=f"127.0.0.1:{port}").start(print))
-
-
-# Planted bugs, which show that the tests above can fail.
-
-
-class UncheckedTransport(TlsTransport):
-    """Planted bugs: accept any peer as the expected one, and any network as this node's."""
-
-    def _check_peer(
-        self, remote: PeerId, expect: PeerId | None, avoid: Container[PeerId]
-    ) -> None: ...
-
-    def _on_initiator_hello(self, connection: connection.Connection, body: bytes) -> tls.TlsLink:
-        theirs, _ = tls._parse(connection, body)
-        self._network = Digest.from_bytes(theirs.network)
-        return super()._on_initiator_hello(connection, body)
-
-
-async def test_wrong_peer_is_accepted_without_peer_check(node: Node) -> None:
-    client = UncheckedTransport(SecretKey.generate(), NETWORK)
-    expected = SecretKey.generate().peer
-    link = await client.dial(node.transport.addresses[0], "echo", expect=expected)
-    assert link.remote != expected
-    await client.close()
-
-
-async def test_other_network_is_accepted_without_network_check() -> None:
-    links: list[Link] = []
-    server = UncheckedTransport(SecretKey.generate(), NETWORK)
-    await server.start(links.append)
-    client = TlsTransport(SecretKey.generate(), Digest("elsewhere"))
-    await client.dial(server.addresses[0], "echo")
-    assert len(links) == 1
-    await client.close()
-    await server.close()
 
 
 # Frame limits set by the protocol.

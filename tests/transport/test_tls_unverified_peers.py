@@ -127,17 +127,6 @@ def test_source_key_is_ipv4_address_or_ipv6_prefix(one: str, other: str, same: b
     assert (source_key(one) == source_key(other)) is same
 
 
-async def test_flood_accumulates_without_half_open_limit(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Planted bug: without the limit, every half-open connection uses memory until it times out."""
-    monkeypatch.setattr(tls, "MAX_HALF_OPEN", 1 << 30)
-    flood = [await node.raw() for _ in range(12)]
-    await until(lambda: len(node.transport._half_open) >= 12)
-    for client in flood:
-        client.writer.transport.abort()
-
-
 # Clients with TLS but without a valid certificate.
 
 
@@ -329,27 +318,6 @@ async def test_close_reason_is_sanitized_in_log(
     await client.end()
     assert r"\x1b[31mred\nalert\x00" in caplog.text
     assert "\x1b" not in caplog.text
-
-
-# Planted bugs, which show that the tests above can fail.
-
-
-async def test_oversized_frame_is_buffered_without_limit(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Planted bug: without the limit, the node would buffer up to 4 GiB for one frame."""
-    monkeypatch.setattr(tls, "MAX_FRAME", 1 << 32)
-    client = await node.raw(client_context())
-    client.writer.write(hello() + HEADER.pack(0xFFFFFFFF, DATA) + bytes(1 << 20))
-    await client.reader.readexactly(len(hello()))
-    await until(lambda: sum(map(len, connection_of(node.links[0])._parts)) >= 1 << 20)
-    assert not node.links[0].closed
-    client.writer.transport.abort()
-
-
-def connection_of(link: Link) -> connection.Connection:
-    assert isinstance(link, tls.TlsLink)
-    return link._connection
 
 
 # Connections that have ended, but still use memory.

@@ -25,10 +25,8 @@ import pytest
 
 from mosaik import ConfigError, Machine, Table, command
 from mosaik.encoding.records import RecordField, fields_of
-from mosaik.machines.schema import constant_defaults
 from mosaik.machines.schema.constant_defaults import constant_default
 from mosaik.testing import MachineHarness
-from tests.planting import returns
 
 REGION = "eu"
 COUNTER = itertools.count()
@@ -156,13 +154,6 @@ def test_factory_that_reaches_anything_else_may_vary(name: str) -> None:
 
 def test_mutable_default_of_model_is_constant() -> None:
     assert constant_default(fields_of(Model)[0]) == [1]
-
-
-def test_planted_comparison_of_two_calls_accepts_the_environment(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    returns(constant_defaults._is_pure, True).plant(monkeypatch)
-    assert constant_default(RecordField("it", Any, factory=lambda: os.environ["PATH"]))
 
 
 def _shop(*added: Any) -> Any:

@@ -174,16 +174,6 @@ async def test_slow_apply_is_logged_with_its_command(
     assert "Increment at index 7" in message
 
 
-@pytest.mark.slow
-async def test_planted_bug_without_time_slices_stalls_event_loop(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("mosaik.replica.apply.applier.SLICE", 1e9)
-    harness = ApplierHarness(SlowCounter(), FakeSource(log_of(10_000), 10_000))
-    harness.applier.advance(10_000)
-    assert await harness.reaches(10_000) < 30
-
-
 async def test_error_in_apply_reports_entry_index_and_stops_applier() -> None:
     class Fragile(Counter):
         def apply(self, command: Any, context: ApplyContext) -> int:

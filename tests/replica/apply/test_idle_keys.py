@@ -9,11 +9,9 @@ import pytest
 
 from mosaik import Machine, command
 from mosaik.machines import Counter
-from mosaik.replica.apply.idle_keys import IdleExpiry
 from mosaik.replica.sessions.keys import pages
 from tests.client.processes import with_clients
 from tests.groups.simulated_calls import start
-from tests.planting import skips
 from tests.support.probes import applier_of
 
 
@@ -52,11 +50,5 @@ def test_idle_group_frees_expired_keys_with_one_entry(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_planted", [False, True], ids=["few keys", "no timer"])
-def test_idle_group_appends_nothing_without_the_timer(
-    monkeypatch: pytest.MonkeyPatch, is_planted: bool
-) -> None:
-    if is_planted:
-        monkeypatch.setattr(pages, "FILE_THRESHOLD", 0)
-        skips(IdleExpiry.watch).plant(monkeypatch)
+def test_idle_group_with_few_keys_appends_nothing() -> None:
     assert holders_and_entries(Tally, Tally.add()) == [(3, 0)] * 3

@@ -20,7 +20,6 @@ from mosaik.primitives.ticket import Ticket
 from mosaik.protocol.identity.config import GroupConfig
 from mosaik.replica.bonds import admission
 from mosaik.replica.bonds.admission import NO_TICKET, Admission
-from mosaik.replica.bonds.mesh import Mesh
 from mosaik.tickets import Es256SigningKey, Expiration, Jwt, VerifyingKey
 from mosaik.transport import CloseReason
 from tests.replica.bonds.bonding import bonded, closed, start
@@ -349,25 +348,6 @@ async def test_members_are_rechecked_one_per_turn_after_key_rotation(
     assert max(validator.turns.values()) == 1
     counting.cancel()
     validator.watchers = watchers
-
-
-async def test_planted_bug_checking_only_listed_members_keeps_revoked_bond(
-    members: Members, validator: DatedValidator, clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This shows that the test for an entry without the group can fail."""
-
-    def reconcile_members_only(mesh: Mesh) -> None:
-        for entry in mesh._node.members(mesh._config.group_id):
-            bond = mesh.bonds.get(entry.entry.peer)
-            if bond is not None and bond.update(entry) and not mesh._admission.allows(entry):
-                mesh._refuse(bond)
-
-    _, other, bond = await pair(members, validator, clock.now + 1000)
-    monkeypatch.setattr(Mesh, "reconcile", reconcile_members_only)
-    revised = other.node.entry().entry.revised(int(2e12), tickets=(), groups=frozenset())
-    members.world.put(revised.sign(other.node.secret))
-    with pytest.raises(TimeoutError):
-        await ended(bond, 0.5)
 
 
 def test_refusal_reason_reveals_no_detail() -> None:

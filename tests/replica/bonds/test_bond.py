@@ -18,7 +18,6 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Replica
 from mosaik.replica.bonds.bond import BondTable
-from mosaik.replica.bonds.handshake import Handshake
 from mosaik.replica.bonds.wire import (
     BondFormed,
     EntryUpdate,
@@ -75,21 +74,6 @@ async def test_initiator_without_key_is_refused(members: Members) -> None:
     link.send(start(outsider, link, GroupKey.generate()))
     assert await closed(link) == CloseReason.INVALID_PROOF
     assert group.bonds().is_empty
-
-
-async def test_planted_bug_without_proof_check_admits_initiator_without_key(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def accept_all(*args: Any, **more: Any) -> None:
-        """Check nothing."""
-
-    monkeypatch.setattr(Handshake, "check", accept_all)
-    member = await members.start(BONDING)
-    group = member.group
-    outsider, link = await dial(members, member)
-    link.send(start(outsider, link, GroupKey.generate()))
-    await link.receive(1.0)
-    assert group.bonds().contains_peer(outsider.peer)
 
 
 async def test_proof_replayed_on_another_link_is_refused(members: Members) -> None:

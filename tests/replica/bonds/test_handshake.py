@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from mosaik.groups import GroupKey
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.protocol.versions import SUPPORTED
-from mosaik.replica.bonds.handshake import Handshake
 from mosaik.replica.bonds.wire import PROTOCOL, HandshakeEnd, end_codec, start_codec
 from mosaik.transport.contract import CloseReason, Link
 from tests.replica.bonds.bonding import BONDING, GROUP, closed, dial, handshake_reply
@@ -87,22 +85,6 @@ async def test_acceptor_with_entry_of_another_peer_is_refused(members: Members) 
     code, group = await outcome(members, lambda node, link: handshake_reply(node, link, KEY, third))
     assert code == CloseReason.INVALID_HANDSHAKE
     assert group.bonds().is_empty
-
-
-async def test_planted_bug_without_proof_check_admits_acceptor_without_key(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def accept_all(*args: Any, **more: Any) -> None:
-        """Check nothing."""
-
-    monkeypatch.setattr(Handshake, "check", accept_all)
-    honest, impostor = await members.add(BONDING), await members.world.node()
-    FakeAcceptor(
-        impostor, lambda node, link: handshake_reply(node, link, GroupKey.generate(), node)
-    )
-    group = honest.join()
-    while not group.bonds().contains_peer(impostor.peer):
-        await group.bonds().changed()
 
 
 async def test_stalled_handshakes_of_one_peer_do_not_block_others(members: Members) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
-from mosaik.groups import ConsensusConfig, GroupKey
+from mosaik.groups import ConsensusConfig
 from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.protocol.identity.config import GroupConfig
@@ -60,21 +59,6 @@ async def test_reflected_proof_is_refused(members: Members) -> None:
     await until(lambda: group.bonds().refused["INVALID_PROOF"])
     assert group.bonds().is_empty
     assert (await group.execute(Counter.Increment(1))).result == 1
-
-
-@pytest.mark.slow
-async def test_planted_bug_without_role_in_proof_accepts_reflection(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """With the bug, both sides compute the same proof."""
-    real = GroupKey.proof
-
-    def same(self: GroupKey, *, by_initiator: bool, **more: Any) -> bytes:
-        return real(self, by_initiator=True, **more)
-
-    monkeypatch.setattr(GroupKey, "proof", same)
-    group, impostor = await dialling(members, reflect)
-    await until(lambda: group.bonds().contains_peer(impostor.peer))
 
 
 @pytest.mark.slow

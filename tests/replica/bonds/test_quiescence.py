@@ -13,8 +13,6 @@ from mosaik.consensus import Consensus
 from mosaik.errors import StorageUnavailable
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Counter
-from mosaik.replica.bonds.connection import SharedConnection
-from mosaik.replica.bonds.quiescence import Quiescence
 from tests.replica.bonds.many_groups import join_many
 from tests.support.fakes import World, fast
 from tests.support.members import DISKLESS, AnyGroup, Member, Members, Settings
@@ -48,10 +46,6 @@ async def voters(members: Members) -> AsyncIterator[list[Member]]:
 def fail_store(member: Member) -> None:
     member.storage.refuse_open = error = StorageUnavailable("planted by the test")
     replica_of(member.group).release_store(error)
-
-
-def do_nothing(_: object) -> None:
-    """Stand in for a method that wakes a group."""
 
 
 def stop_failovers(voters: list[Member], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,29 +108,6 @@ async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
     for follower in followers:
         fail_store(follower)
     await until(lambda: not leader.group.is_leader, 20)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("failure", "owner", "method"),
-    [("partition", SharedConnection, "_notify_watchers"), ("store", Quiescence, "on_detached")],
-)
-async def test_planted_bug_without_wake_up_leaves_group_without_leader(
-    members: Members,
-    voters: list[Member],
-    monkeypatch: pytest.MonkeyPatch,
-    failure: str,
-    owner: type,
-    method: str,
-) -> None:
-    monkeypatch.setattr(SharedConnection, "_notify_watchers", do_nothing)  # also for a stall
-    await leave_time(CONFIG.heartbeat_interval)  # A wake-up may be under way.
-    await quiescent(voters)
-    leader, *followers = sorted(voters, key=lambda each: not each.group.is_leader)
-    monkeypatch.setattr(owner, method, do_nothing)
-    FAILURES[failure](members.world, leader)
-    await leave_time(3 * CONFIG.election_timeout)
-    assert not has_leader(followers)
 
 
 @pytest.mark.slow

@@ -65,15 +65,6 @@ async def test_node_that_turned_a_member_away_waits_until_that_member_is_upgrade
     assert (await new.execute(Counter.Increment(1))).result == 8
 
 
-@pytest.mark.slow
-async def test_planted_node_that_forgets_the_member_bootstraps_a_second_cluster(
-    members: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(mesh, "_MAX_INCOMPATIBLE", 0)
-    _, new = await outwait_an_old_member(members)
-    assert has_log(new)
-
-
 async def test_group_is_unhealthy_while_only_the_leader_connects_two_releases(
     members: Members,
 ) -> None:

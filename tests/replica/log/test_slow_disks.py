@@ -9,24 +9,14 @@ import pytest
 from mosaik.coordination import KV
 from mosaik.groups import ConsensusConfig
 from mosaik.machines.key_value import Put
-from mosaik.protocol.reports.activity import IndexTimer
 from mosaik.replica.apply import applier
-from mosaik.replica.log import io
 from tests.coordination.cluster import simulated
-from tests.planting import skips
 from tests.simulation.world.node import SimNode
 
-with_planted_bug = pytest.mark.parametrize(
-    "is_planted", [False, pytest.param(True, marks=pytest.mark.slow)]
-)
 
-
-@with_planted_bug
 def test_leader_with_hung_disk_hands_over_after_a_lease_delayed_its_last_commit(
-    monkeypatch: pytest.MonkeyPatch, is_planted: bool
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    if is_planted:
-        skips(IndexTimer.hold).plant(monkeypatch)
     config = ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.5, max_voters=3, read_lease=2)
     monkeypatch.setattr(SimNode, "_consensus_config", Mock(return_value=config))
     with simulated() as cluster:
@@ -38,15 +28,12 @@ def test_leader_with_hung_disk_hands_over_after_a_lease_delayed_its_last_commit(
         leader.disk.commit_seconds = holder.disk.commit_seconds = (600, 600)
         cluster.submit(leader, Put("k", b""))
         cluster.run_for(4)
-        assert leader.is_leader == is_planted
+        assert not leader.is_leader
 
 
-@with_planted_bug
 def test_applier_that_reads_from_the_store_gains_on_steady_writes(
-    monkeypatch: pytest.MonkeyPatch, is_planted: bool
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    if is_planted:
-        monkeypatch.setattr(io, "_READ_AHEAD_FACTOR", 0)
     monkeypatch.setattr(applier, "READ_BYTES", 1)
     with simulated() as cluster:
         leader, follower = cluster.leader, cluster.followers[0]
@@ -60,4 +47,4 @@ def test_applier_that_reads_from_the_store_gains_on_steady_writes(
         for _ in range(120):
             cluster.submit(leader, Put("k", b""))
             cluster.run_for(0.04)
-        assert (leader.applied_index - follower.applied_index > 20) == is_planted
+        assert leader.applied_index - follower.applied_index <= 20

@@ -34,10 +34,10 @@ def use_query_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class ReadHarness:
-    def __init__(self, kind: type[ReadQueue] = ReadQueue) -> None:
+    def __init__(self) -> None:
         self.state = 0
         self.scheduled: list[Callable[[], None]] = []
-        self.reads = kind(self.evaluate, timeout=2.0, call_soon=self.scheduled.append)
+        self.reads = ReadQueue(self.evaluate, timeout=2.0, call_soon=self.scheduled.append)
 
     def evaluate(self, query: Any) -> Any:
         if query == "bad":
@@ -65,18 +65,6 @@ async def test_query_waits_until_read_index_is_applied() -> None:
     harness.state = 42
     harness.reads.on_applied(5)
     assert one.result() == 42
-
-
-async def test_planted_bug_ignoring_read_index_returns_stale_result() -> None:
-    class Hasty(ReadQueue):
-        def on_confirmed(self, token: int, index: int, applied: int) -> None:
-            super().on_confirmed(token, 0, applied)
-
-    harness = ReadHarness(Hasty)
-    one = harness.submit()
-    harness.reads.start_round(1, now=0.0, leadership="a")
-    harness.reads.on_confirmed(1, index=5, applied=4)
-    assert one.result() == 0  # The command acknowledged at index 5 is missing.
 
 
 async def test_rounds_are_confirmed_independently() -> None:

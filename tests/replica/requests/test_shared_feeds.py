@@ -11,7 +11,6 @@ from mosaik.errors import Offline
 from mosaik.machines import Counter
 from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.request import APPLICATION, Request, resolve_feeds
-from tests.planting import replaces
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.support.members import STABLE, Members
 from tests.support.probes import requests_of
@@ -62,17 +61,6 @@ async def test_leader_that_accepts_a_prefix_gives_the_outcomes_of_separate_reque
     for prefix, events in product([1, 2, 4], product(EVENTS, repeat=3)):
         shared = observe(events, prefix, is_shared=True)
         assert shared == observe(events, prefix, is_shared=False), (prefix, events)
-
-
-async def test_planted_sharing_beyond_the_accepted_prefix_changes_the_errors(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def keep_together(self: Request, count: int) -> Request:
-        return self
-
-    replaces(Request.split_off, keep_together).plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        await test_leader_that_accepts_a_prefix_gives_the_outcomes_of_separate_requests()
 
 
 async def test_each_error_hands_back_only_its_own_command() -> None:

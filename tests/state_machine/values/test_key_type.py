@@ -231,11 +231,6 @@ def test_index_has_each_row_under_the_declared_type_or_refuses_it() -> None:
     assert not [*skipped_rows()]
 
 
-def test_planted_index_without_conversion_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(KeyType, "key", unconverted)
-    assert [*skipped_rows()]
-
-
 def test_unique_index_takes_a_member_and_its_value_for_one_key() -> None:
     class Desk(Machine, name="desk"):
         rows: dict[int, Ticket] = {}

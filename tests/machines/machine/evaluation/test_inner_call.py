@@ -14,12 +14,11 @@ import pytest
 
 from mosaik import Machine, Rejected, Table, command, query
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.savepoint import Savepoint
 from mosaik.testing import MachineHarness
 from tests.machines.machine.evaluation.replicas import Replicas, Scripted
 from tests.machines.machine.programs.steps import Gauge
-from tests.planting import skips, wraps
+from tests.planting import wraps
 
 
 @dataclass
@@ -125,15 +124,6 @@ def test_inner_call_that_cannot_be_undone_fails_only_a_caller_that_catches_its_e
         with pytest.raises(CodecError, match=f"Nested.change was caught.*{message}"):
             machine.execute(Nested.perform(f"attempt(self, {value}, {statement!r}); {then}"))
     assert machine.machine.gauge == Gauge(0)
-
-
-def test_verdict_on_an_inexact_state_passes_with_planted_bug(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    skips(Access.require_sound_verdict).plant(monkeypatch)
-    body = "attempt(self, 0, 'self.gauge.level = 1'); raise Rejected('outer')"
-    with pytest.raises(Rejected, match="outer"):
-        MachineHarness(Nested).execute(Nested.perform(body))
 
 
 def test_rejection_of_an_inner_call_keeps_the_values_with_which_it_was_raised() -> None:

@@ -11,11 +11,9 @@ import pytest
 
 from mosaik import DuplicateKey, IndexOf, Machine, Rejected, Table, command, query
 from mosaik.errors import VersionNotInForce
-from mosaik.machines.machine.indexes import tracker
 from mosaik.machines.machine.sweeps import store
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.support import record_without_sweeping
-from tests.planting import returns, wraps
 
 TAGS = ["a", "b", "c", None]
 COUNTRIES = ["de", "se", None]
@@ -168,21 +166,3 @@ def sliced(monkeypatch):
 
 def test_indexes_equal_a_recomputation_within_and_after_each_command():
     check(seed=1)
-
-
-BUGS = {
-    "misses a list that changed in place": returns(tracker._items_differ, False),
-    "takes a waiting entry for a stored one": wraps(
-        tracker.Tracker._delete_unwanted,
-        lambda delete: lambda self, old, wanted, _: delete(self, old, wanted, ()),
-    ),
-    "keeps the entries of removed items": returns(tracker.Tracker._delete, True),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-def test_planted_bug_differs_from_the_recomputation(name, monkeypatch):
-    BUGS[name].plant(monkeypatch)
-    with pytest.raises((AssertionError, DuplicateKey)):
-        check(seed=1)

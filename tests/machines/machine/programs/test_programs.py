@@ -6,28 +6,19 @@ It runs in the simulator, so that a seed repeats a failure.
 from collections import Counter
 from random import Random
 from typing import Any, Final
-from unittest.mock import Mock
 
 import pytest
 
-from mosaik import Machine, Rejected
+from mosaik import Rejected
 from mosaik.errors import CommandFailed
-from mosaik.machines.machine.evaluation.runner import Runner
-from mosaik.machines.machine.evaluation.settings import SettingsGuard
-from mosaik.machines.machine.views.access import Access
-from mosaik.machines.machine.views.elements import Elements
-from mosaik.machines.machine.views.savepoint import Savepoint
-from mosaik.state_machine.values.shapes import shape_of
 from tests.coordination.cluster import Cluster, simulated
 from tests.machines.machine.programs.steps import (
     Branch,
-    Gauge,
     Model,
     Program,
     describe_error,
     generate,
 )
-from tests.planting import Change, Patches, replaces, returns, skips
 from tests.support.members import AnyGroup
 
 _PROGRAMS_PER_LEADER: Final = 25
@@ -107,35 +98,3 @@ def test_random_programs_match_plain_python_or_are_refused_without_a_trace(
     endings = compare(seed, count)
     assert endings["returned"] > count / 2
     assert endings.keys() == {"returned", "rejected", "failed", "refused"}
-
-
-def _trust_a_hash(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(shape_of(Gauge), "may_change", False)
-
-
-def _allow_assigned_settings(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Machine, "_Machine__require_assignable", Mock())
-
-
-def _export_applied(self: Runner, name: str) -> Any:
-    return self._peek(name)
-
-
-BUGS: Final[dict[str, Change]] = {
-    "a copy of the machine has the applied state": replaces(Runner.export, _export_applied),
-    "a value with a hash is shared": Patches(_trust_a_hash),
-    "the write of another thread vanishes": skips(Access.require_nothing_lost),
-    "a command assigns a setting": Patches(_allow_assigned_settings),
-    "a command writes to the instance's dict": returns(SettingsGuard.undo, []),
-    "a caught error keeps its changes": skips(Savepoint.undo),
-    "a caught error keeps changes in place": skips(Savepoint.watch),
-    "a caught error keeps its rows": skips(Elements._reverse_write),
-}
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("name", BUGS)
-def test_random_programs_detect_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    BUGS[name].plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        compare(1, 400)

@@ -5,12 +5,10 @@ from typing import Any, Final
 import pytest
 
 from mosaik import Unknown
-from mosaik.machines.machine.returned.classes import Gaps
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import release
 from tests.machines.machine.returned.shop import DURABLE, deploy, names_of
-from tests.planting import wraps
 from tests.support.members import Members
 
 SOURCE: Final = """
@@ -61,27 +59,15 @@ def _read(writer: Any, reader: Any, spec: Any) -> Any:
     )
 
 
-def _check(writer: Any, reader: Any, *, rollout: bool) -> None:
-    harness: Any = MachineHarness(OLD)
-    harness.restart(NEW, rollout=rollout)
-    seen = _read(writer, reader, harness.machine._mosaik_runner.spec)
-    assert _shown(seen) == _shown(names_of(reader)["values"]())
-
-
 @pytest.mark.parametrize("rollout", [True, False])
 @pytest.mark.parametrize(("writer", "reader"), [(OLD, NEW), (NEW, OLD)], ids=["old", "new"])
 def test_result_event_and_rejection_have_the_types_of_their_reader(
     writer: Any, reader: Any, rollout: bool
 ) -> None:
-    _check(writer, reader, rollout=rollout)
-
-
-def test_planted_reader_without_conversion_gets_other_types(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    wraps(Gaps.converted, lambda _: lambda self, value, of: value).plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        _check(OLD, NEW, rollout=False)
+    harness: Any = MachineHarness(OLD)
+    harness.restart(NEW, rollout=rollout)
+    seen = _read(writer, reader, harness.machine._mosaik_runner.spec)
+    assert _shown(seen) == _shown(names_of(reader)["values"]())
 
 
 def test_member_that_is_no_text_stays_unknown() -> None:

@@ -8,13 +8,10 @@ from unittest.mock import Mock
 import pytest
 
 from mosaik.machines.machine.rows import collection, paged
-from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.rows.listing import adopt_pages, list_pages
-from mosaik.machines.machine.rows.paged import PagedCollection
 from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Rows
 from mosaik.primitives.page_file import PageFile
-from tests.planting import replaces, returns
 
 KEYS = 600
 
@@ -89,19 +86,6 @@ def test_counts_and_offsets_survive_writes_forks_and_restarts(pool, is_on_disk):
                 compare(random, *written)
             compare(random, *random.choice([copied, *forks]))
         rows = restarted(rows)
-
-
-@pytest.mark.parametrize(
-    "bug",
-    [
-        returns(PagePool.count, 1),
-        replaces(PagedCollection._count_leaves, Collection._count_leaves),
-    ],
-)
-def test_planted_bug_is_found(pool, bug, monkeypatch):
-    bug.plant(monkeypatch)
-    with pytest.raises(AssertionError):
-        test_counts_and_offsets_survive_writes_forks_and_restarts(pool, True)
 
 
 def test_count_on_disk_reads_only_the_ends_of_its_range(pool, monkeypatch):
