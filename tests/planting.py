@@ -2,29 +2,25 @@
 
 A bug consists of one or more changes to the library, which last for one test:
 
-* `returns`, `skips`, `replaces` and `wraps` attach to a whole function, method or property by name. Prefer
-  them: they survive any change to that function's body.
+* `returns`, `skips`, `replaces` and `wraps` attach to a whole function, method or property by name, so
+  they survive any change to that function's body.
 * `within` limits such changes to the calls that one function makes.
-* `edits` replaces a piece of source text within one function. It is for a single clause or statement that
-  has no name of its own. It raises `LookupError` if the text no longer matches. Add one only in
-  ``tests/consensus``.
 * `Patches` takes a function that makes any other change through `pytest.MonkeyPatch`.
 
-`detection_test` makes the test that each of a file's bugs is detected.
+`detection_test` makes the test that each of a file's bugs is detected. The core's tests may also replace
+source text, with `tests.consensus.editing`.
 """
 
 from __future__ import annotations
 
 import inspect
-import re
 import sys
-import textwrap
 from collections.abc import Callable, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial, reduce
-from types import CodeType, FunctionType
-from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
+from types import FunctionType
+from typing import Any, NamedTuple, ParamSpec, Protocol, TypeVar, cast
 
 import pytest
 
@@ -37,7 +33,8 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 Target = Callable[..., Any] | property
 
 
-def _function_of(target: Target) -> FunctionType:
+def function_of(target: Target) -> FunctionType:
+    """Return the plain function behind a method or a property."""
     function = target.fget if isinstance(target, property) else target
     return cast("FunctionType", getattr(function, "__func__", function))
 
@@ -49,7 +46,7 @@ class Replacement(NamedTuple):
     substitute: Callable[..., Any]
 
     def plant(self, patch: pytest.MonkeyPatch) -> None:
-        function = _function_of(self.target)
+        function = function_of(self.target)
         *path, name = function.__qualname__.split(".")
         owner: object = reduce(getattr, path, sys.modules[function.__module__])
         is_property = isinstance(self.target, property)
@@ -57,32 +54,6 @@ class Replacement(NamedTuple):
         for message_type, handler in step._HANDLERS.items():
             if handler is function:
                 patch.setitem(step._HANDLERS, message_type, self.substitute)
-
-
-class Edit(NamedTuple):
-    """The source text ``wrong`` instead of ``right``, in the body of ``target``."""
-
-    target: Target
-    right: str
-    wrong: str
-
-    def plant(self, patch: pytest.MonkeyPatch) -> None:
-        function = _function_of(self.target)
-        source = textwrap.dedent(inspect.getsource(function))
-        if source.count(self.right) != 1:
-            # An AssertionError would look like a bug that was caught.
-            raise LookupError(
-                f"{function.__qualname__} no longer contains {self.right!r} exactly once; "
-                "move the bug to where the rule is implemented now"
-            )
-        source = source.replace(self.right, self.wrong)
-        # Outside its class, the compiler would not expand a private name such as `self.__db`.
-        owner = function.__qualname__.partition(".")[0].lstrip("_")
-        source = re.sub(r"\bself\.(__\w+)\b(?<!__)", rf"self._{owner}\1", source)
-        compiled = compile(source, function.__code__.co_filename, "exec")
-        codes = [each for each in compiled.co_consts if isinstance(each, CodeType)]
-        (code,) = [each for each in codes if each.co_name == function.__name__]
-        patch.setattr(function, "__code__", code)
 
 
 class Patches(NamedTuple):
@@ -95,7 +66,10 @@ class Patches(NamedTuple):
         return self.plant.__name__.strip("_").replace("_", " ")
 
 
-Change = Replacement | Edit | Patches
+class Change(Protocol):
+    """One change to the library."""
+
+    def plant(self, patch: pytest.MonkeyPatch, /) -> None: ...
 
 
 def replaces(target: Callable[P, R], substitute: Callable[P, R]) -> Replacement:
@@ -132,11 +106,6 @@ def within(target: Callable[..., Any], *changes: Change) -> Replacement:
             return target(*arguments, **options)
 
     return Replacement(target, changed)
-
-
-def edits(target: Target, right: str, wrong: str) -> Edit:
-    """Replace the only occurrence of ``right`` in a function's source."""
-    return Edit(target, right, wrong)
 
 
 @dataclass(frozen=True)

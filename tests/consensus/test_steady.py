@@ -14,8 +14,9 @@ from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.roles import LeaderState
+from tests.consensus.editing import edits
 from tests.consensus.mutants import scenarios
-from tests.planting import Change, edits, returns, skips
+from tests.planting import Change, returns, skips
 from tests.simulation.core import Property, Scenario, Simulation
 from tests.simulation.core.node import SimNode
 

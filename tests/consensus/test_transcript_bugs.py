@@ -14,9 +14,9 @@ import pytest
 from mosaik.consensus.faults import rollback
 from mosaik.consensus.raft import read_index
 from mosaik.consensus.state.core import Core
+from tests.consensus.editing import edits
 from tests.consensus.mutants import changes_before_commit_in_term, counts_old_terms
 from tests.consensus.transcript import Transcript, commands_of, render
-from tests.planting import edits
 from tests.simulation.core import Property, Violation
 
 TRANSCRIPTS = Path(__file__).with_name("transcripts")

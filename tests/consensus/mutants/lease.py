@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 
 from mosaik.consensus.raft import lease, read_index
+from tests.consensus.editing import edits
 from tests.consensus.mutants.mutant import mutant
 from tests.consensus.mutants.scenarios import CHANGING_LEASES, LEASES, LOANS
-from tests.planting import edits
 from tests.simulation.core import Property
 from tests.simulation.core.node import SimNode
 

@@ -10,6 +10,7 @@ from mosaik.consensus.messages import ReadIndexReply
 from mosaik.consensus.raft import leader, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica, Role
+from tests.consensus.editing import edits
 from tests.consensus.mutants.mutant import mutant
 from tests.consensus.mutants.scenarios import (
     EARLY,
@@ -17,7 +18,6 @@ from tests.consensus.mutants.scenarios import (
     MERGE,
     READS,
 )
-from tests.planting import edits
 from tests.simulation.core import Property
 
 __all__ = ["changes_before_commit_in_term"]

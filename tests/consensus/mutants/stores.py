@@ -7,9 +7,10 @@ import pytest
 from mosaik.consensus.faults import applied, sync_failure
 from mosaik.consensus.raft import leader
 from mosaik.primitives.membership import Configuration
+from tests.consensus.editing import edits
 from tests.consensus.mutants.mutant import mutant
 from tests.consensus.mutants.scenarios import LOST_ENTRIES, RESTORED, UNTRUSTED
-from tests.planting import edits, returns, skips
+from tests.planting import returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

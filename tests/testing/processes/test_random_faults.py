@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+import shutil
 import subprocess
 import sys
 from itertools import islice
@@ -103,8 +104,8 @@ async def test_volatile_store_is_only_paused_and_partitioned(cluster: Cluster) -
 
 @pytest.mark.slow
 async def test_store_that_is_only_durable_gets_no_failing_disk(tmp_path: Path) -> None:
-    journal = Path(__file__).parents[3] / "examples" / "journal.py"
-    (tmp_path / "plain.py").write_text(journal.read_text().replace("capabilities =", "unused ="))
+    shutil.copy(Path(__file__).parents[3] / "examples" / "journal.py", tmp_path)
+    (tmp_path / "plain.py").write_text("from journal import Journal\ndel Journal.capabilities\n")
     storage = "python://?class=plain:Journal"
     cluster = Cluster(tmp_path, nodes=1, storage=storage, path=[tmp_path], instrumented=True)
     async with cluster:

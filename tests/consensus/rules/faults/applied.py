@@ -15,6 +15,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.errors import ClusterLost
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -26,7 +27,7 @@ from tests.consensus.rules.helpers import (
     replicate,
 )
 from tests.consensus.rules.rule import rule
-from tests.planting import bug, edits, skips
+from tests.planting import bug, skips
 
 __all__: list[str] = []
 

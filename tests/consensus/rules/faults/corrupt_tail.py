@@ -10,6 +10,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.primitives.position import Cursor
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     core_of,
     do,
@@ -23,7 +24,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips
+from tests.planting import bug, replaces, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

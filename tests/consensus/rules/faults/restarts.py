@@ -24,6 +24,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.outbox import Outbox, SendContext
 from mosaik.primitives.hard_state import HardState
 from mosaik.primitives.position import Cursor
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     core_of,
     do,
@@ -38,7 +39,7 @@ from tests.consensus.rules.helpers import (
 from tests.consensus.rules.membership.bootstrap_decision import proposal_without_third_voter
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import Replacement, bug, edits, replaces, returns, skips
+from tests.planting import Replacement, bug, replaces, returns, skips
 
 __all__: list[str] = []
 

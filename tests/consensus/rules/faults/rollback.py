@@ -15,6 +15,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.position import Cursor
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     core_of,
     do,
@@ -27,7 +28,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, skips
+from tests.planting import bug, replaces, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

@@ -5,10 +5,11 @@ from __future__ import annotations
 from mosaik.consensus import EventKind, Received
 from mosaik.consensus.faults import volatile
 from mosaik.consensus.messages import AppendEntries, Envelope, Target
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import consensus_of, core_of, do, group, inject, reports, view_of
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, skips
+from tests.planting import bug, skips
 
 __all__: list[str] = []
 

@@ -7,11 +7,12 @@ from mosaik.consensus.faults import sync_failure
 from mosaik.consensus.membership import leave, reconfigure
 from mosaik.consensus.raft import leader, transfer
 from mosaik.errors import StoragePoisoned
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, matching, replicate, voters
 from tests.consensus.rules.membership.leave import end_cluster
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips
+from tests.planting import bug, replaces, returns, skips
 
 __all__: list[str] = []
 

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 from mosaik.consensus.faults import volatile
 from mosaik.consensus.messages import CommandStatus
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, matching, replicate
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns
+from tests.planting import bug, replaces, returns
 
 __all__: list[str] = []
 

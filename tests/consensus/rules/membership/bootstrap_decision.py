@@ -10,10 +10,11 @@ from mosaik.consensus.membership import (
 from mosaik.consensus.messages import BootstrapReply, BootstrapVerdict
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.entry import EntryKind
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, inject, kinds
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips
+from tests.planting import bug, replaces, returns, skips
 from tests.simulation.core import Property
 
 __all__ = ["proposal_without_third_voter"]

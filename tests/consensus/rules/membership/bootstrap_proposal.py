@@ -22,10 +22,11 @@ from mosaik.primitives.membership import (
     Role,
     configuration_codec,
 )
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, inject, status
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns
+from tests.planting import bug, returns
 from tests.simulation.core import Property
 
 __all__ = ["two_uninitialized"]

@@ -14,10 +14,11 @@ from mosaik.consensus.membership import (
 )
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import GroupSettings
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, feed, group, voters
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips
+from tests.planting import bug, replaces, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

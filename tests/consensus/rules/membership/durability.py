@@ -11,10 +11,11 @@ from mosaik.consensus.membership import (
     merge,
     reconfigure,
 )
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, matching, voters
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips, wraps
+from tests.planting import bug, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

@@ -30,6 +30,7 @@ from mosaik.consensus.state.peers import PeerState
 from mosaik.consensus.state.requests import CompactionState
 from mosaik.consensus.state.roles import LeaderState
 from mosaik.primitives.hard_state import ABANDONED_KEPT
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     core_of,
     do,
@@ -45,7 +46,7 @@ from tests.consensus.rules.membership.reconfigure import about_to_be_promoted
 from tests.consensus.rules.rule import rule
 from tests.consensus.state.clocks import YEAR, Clocks, about
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns, skips
+from tests.planting import bug, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

@@ -9,10 +9,11 @@ from mosaik.consensus.membership import (
 from mosaik.consensus.messages import AppendEntries, Envelope, Phase, Status, Target
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.hard_state import LogId
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, status
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips
+from tests.planting import bug, replaces, returns, skips
 
 __all__: list[str] = []
 

@@ -23,10 +23,11 @@ from mosaik.consensus.state.membership import Removal
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Member, Replica, Role
 from mosaik.primitives.position import Cursor
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, replicate
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips, wraps
+from tests.planting import bug, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

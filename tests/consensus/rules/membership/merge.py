@@ -10,11 +10,12 @@ from mosaik.consensus.membership import (
 from mosaik.consensus.messages import ClusterInfo, CommandStatus
 from mosaik.consensus.raft import leader
 from mosaik.primitives.entry import EntryKind
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, inject, kinds, matching, status
 from tests.consensus.rules.membership.bootstrap_decision import proposal_without_third_voter
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns
+from tests.planting import bug, replaces, returns
 
 __all__: list[str] = []
 

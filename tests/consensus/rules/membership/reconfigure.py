@@ -12,10 +12,11 @@ from mosaik.consensus.messages import ClusterInfo, CommandStatus, JoinRequest
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.membership import Role
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, inject, kinds, replicate
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, wraps
+from tests.planting import bug, replaces, returns, wraps
 
 __all__: list[str] = []
 

@@ -10,10 +10,11 @@ from mosaik.consensus import Accepted, EventKind, Refused, Submit
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.membership.restored import update_wait
 from mosaik.primitives.membership import Configuration
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import consensus_of, core_of, do, voters
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import Bug, bug, edits, returns, wraps
+from tests.planting import Bug, bug, returns, wraps
 from tests.simulation.core.restore import restore
 
 __all__: list[str] = []

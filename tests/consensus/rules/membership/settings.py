@@ -12,10 +12,11 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log_time import STEP_AFTER
 from mosaik.consensus.state.roles import FollowerState
 from mosaik.primitives.membership import GroupSettings, Timeouts
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, in_flight, inject, view_of
 from tests.consensus.rules.rule import rule
 from tests.consensus.state.clocks import YEAR, Clocks, about
-from tests.planting import bug, edits, returns, skips
+from tests.planting import bug, returns, skips
 from tests.simulation.core import NodePlan, Scenario, Simulation
 from tests.simulation.core.node import SimNode
 

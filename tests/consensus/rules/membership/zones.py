@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from mosaik.consensus.membership import reconfigure, zones
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, voters
 from tests.consensus.rules.membership.reconfigure import count_configurations
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns
+from tests.planting import bug, returns
 
 __all__: list[str] = []
 

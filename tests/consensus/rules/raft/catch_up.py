@@ -10,10 +10,11 @@ from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.raft import leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.roles import LeaderState
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import consensus_of, core_of, do, feed, in_flight, view_of
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns, skips
+from tests.planting import bug, returns, skips
 from tests.simulation.core.node import SimNode
 
 __all__: list[str] = []

@@ -18,11 +18,12 @@ from mosaik.consensus.messages import (
 from mosaik.consensus.raft import leader
 from mosaik.consensus.state.outbox import Outbox
 from mosaik.primitives.hard_state import LogId
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, group, inject, matching
 from tests.consensus.rules.membership.bootstrap_proposal import two_uninitialized
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips, wraps
+from tests.planting import bug, replaces, returns, skips, wraps
 from tests.simulation.core import Property
 
 __all__: list[str] = []

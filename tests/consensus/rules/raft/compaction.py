@@ -14,6 +14,7 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import runs_of
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -26,7 +27,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns, skips
+from tests.planting import bug, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

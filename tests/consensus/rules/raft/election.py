@@ -20,6 +20,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.roles import RaftRole
 from mosaik.primitives.membership import Member, Role
 from mosaik.primitives.position import Cursor
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     core_of,
     do,
@@ -33,7 +34,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips, wraps
+from tests.planting import bug, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

@@ -19,10 +19,11 @@ from mosaik.consensus.state.roles import FollowerState
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.run import join_runs, seal_runs
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import consensus_of, core_of, do, group, inject, view_of
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips, wraps
+from tests.planting import bug, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

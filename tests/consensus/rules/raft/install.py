@@ -22,6 +22,7 @@ from mosaik.consensus.state.peers import Progress
 from mosaik.consensus.state.roles import FollowerState, RaftRole
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.run import runs_of
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -37,7 +38,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, returns, skips
+from tests.planting import bug, returns, skips
 from tests.simulation.core import Property
 
 __all__: list[str] = []

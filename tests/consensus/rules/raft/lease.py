@@ -8,6 +8,7 @@ from mosaik.consensus.raft import leader, lease, read_index
 from mosaik.consensus.state.leases import LeaseState
 from mosaik.consensus.state.roles import LeaderState
 from mosaik.primitives.membership import GroupSettings
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -21,7 +22,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, skips
+from tests.planting import bug, skips
 
 __all__: list[str] = []
 

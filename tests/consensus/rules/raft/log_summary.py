@@ -13,9 +13,10 @@ from mosaik.primitives.hard_state import HardState, SnapshotMetadata
 from mosaik.primitives.machine_spec import MachineSpec, machine_spec_codec
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.run import Entries, seal_runs
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching
 from tests.consensus.rules.rule import rule
-from tests.planting import bug, edits
+from tests.planting import bug
 
 __all__: list[str] = []
 

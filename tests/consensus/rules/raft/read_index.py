@@ -7,10 +7,11 @@ from msgspec.structs import replace
 from mosaik.consensus import step
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply, ReadIndex, ReadIndexReply
 from mosaik.consensus.raft import election, follower, leader, read_index
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import core_of, do, feed, group, in_flight, inject
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, skips
+from tests.planting import bug, skips
 
 __all__: list[str] = []
 

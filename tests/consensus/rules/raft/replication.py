@@ -11,6 +11,7 @@ from mosaik.consensus.messages import AppendEntries, AppendEntriesReply
 from mosaik.consensus.raft import follower, leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.peers import Progress
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -24,7 +25,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips, wraps
+from tests.planting import bug, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

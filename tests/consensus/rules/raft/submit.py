@@ -10,6 +10,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Tail
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -22,7 +23,7 @@ from tests.consensus.rules.helpers import (
 )
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, skips
+from tests.planting import bug, skips
 
 __all__: list[str] = []
 

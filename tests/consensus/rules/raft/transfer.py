@@ -8,6 +8,7 @@ from mosaik.consensus import EventKind, PeerLag, step
 from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.raft import election, transfer
 from mosaik.consensus.state.roles import FollowerState
+from tests.consensus.editing import edits
 from tests.consensus.rules.helpers import (
     consensus_of,
     core_of,
@@ -22,7 +23,7 @@ from tests.consensus.rules.helpers import (
 from tests.consensus.rules.membership.zones import zoned
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces, returns, skips, wraps
+from tests.planting import bug, replaces, returns, skips, wraps
 
 __all__: list[str] = []
 

@@ -7,11 +7,12 @@ from msgspec.structs import replace
 from mosaik.consensus import Consensus
 from mosaik.consensus.raft import read_index
 from mosaik.primitives.testimony import Testimony as Statement
+from tests.consensus.editing import edits
 from tests.consensus.rules.faults.rollback import roll_back_second_node
 from tests.consensus.rules.helpers import core_of, do, group
 from tests.consensus.rules.rule import rule
 from tests.consensus.transcript import Transcript
-from tests.planting import bug, edits, replaces
+from tests.planting import bug, replaces
 from tests.simulation.core import Property
 
 __all__: list[str] = []
