@@ -116,7 +116,7 @@ async def test_group_without_a_leader_fails_readiness_but_not_liveness(members: 
 
 
 async def test_online_learner_fails_readiness_until_it_votes(members: Members) -> None:
-    consensus = ALONE.with_election_timeout(3)
+    consensus = ConsensusConfig(bootstrap_delay=0.01, election_timeout=3, heartbeat_interval=0.1)
     members.defaults.update(Settings(machine=string_map, storage=None, consensus=consensus))
     leader = await members.start(network={}, directory=None)
     async with served_node(bootstrap=leader.addresses) as (network, http):
