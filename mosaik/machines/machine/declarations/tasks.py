@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 import os
 import sys
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial, update_wrapper
 from math import ceil, inf
@@ -50,6 +50,8 @@ _MAX_CONCURRENCY: Final = 1000
 _MAX_DEFAULT_PROCESSES: Final = 4
 _MAX_NAME: Final = 100
 
+_modules_with_periodic_tasks: Final[set[str]] = set()
+
 
 class TaskOptions(NamedTuple):
     """The arguments of the `task` decorator. They are not logged, so those in the leader's code apply."""
@@ -87,6 +89,8 @@ class TaskMethod(Method):
         self.options: Final = options
         self.is_async: Final = inspect.iscoroutinefunction(function)
         self.result = None
+        if options.period:
+            _modules_with_periodic_tasks.add(function.__module__)
 
     @property
     def is_listed(self) -> bool:
@@ -272,13 +276,13 @@ def methods_of(tasks: Any, where: str) -> dict[str, TaskMethod]:
     return methods
 
 
-def require_listed_tasks(machine: type, listed: Iterable[TaskMethod]) -> None:
+def require_listed_tasks(machine: type) -> None:
     """Raise `ConfigError` for a periodic task that no machine lists, and that would never run.
 
-    The search covers the machine's module. In the modules of its `listed` tasks, which other machines may
-    share, it covers the tasks that name this machine.
+    The search covers the machine's module. A task of another module counts if it names this machine, because
+    it may otherwise belong to a machine that has not been imported yet.
     """
-    for module in {machine.__module__, *(each.function.__module__ for each in listed)}:
+    for module in {machine.__module__, *_modules_with_periodic_tasks}:
         for each in [*getattr(sys.modules.get(module), "__dict__", {}).values()]:
             # `isinstance` would evaluate a lazy proxy, such as Django's settings.
             if Task not in type(each).__mro__ or each._method.is_listed:

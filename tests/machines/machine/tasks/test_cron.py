@@ -190,13 +190,12 @@ async def test_unlisted_task_in_another_module_refuses_the_machine_that_it_names
     module = ModuleType("chores")
     monkeypatch.setitem(sys.modules, "chores", module)
     vars(module).update(task=task, TaskRun=TaskRun)
-    exec("@task\ndef mail(run: TaskRun): ...", vars(module))
     exec("@task(every=1)\ndef expire(run: TaskRun): return Sessions.expire()", vars(module))
 
-    class Sessions(Bare, tasks=[module.mail]):
+    class Sessions(Bare):
         pass
 
-    class Other(Bare, tasks=[module.mail]):
+    class Other(Bare):
         pass
 
     with pytest.raises(ConfigError, match="expire would never run"):
