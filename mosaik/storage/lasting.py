@@ -53,7 +53,7 @@ def _refuse(what: str, path: Path | None, place: str) -> None:
             f"{what} is inside the release that {link} points to, and the next release would begin an "
             "empty node, so no log was created; choose an absolute path outside the releases. If an "
             "earlier release has the data, stop its node and move the data there. If the link is not "
-            "for releases, start the node in the directory that it points to"
+            'for releases, start the node in the directory that it points to, and do not call it "current"'
         )
     if place:
         raise ConfigError(

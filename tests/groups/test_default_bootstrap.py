@@ -95,6 +95,23 @@ async def test_empty_hosts_wait_for_the_listed_host_with_the_data(members: Membe
         assert await each.group.query(Counter.Value()) == 7
 
 
+async def test_empty_majority_beside_the_last_log_points_to_recovery(members: Members) -> None:
+    addresses = loopback_addresses(3)
+    kept, *emptied = [await join(members, each, addresses) for each in addresses]
+    await asyncio.gather(*(group.when().online() for group in members.groups))
+    await kept.group.execute(Counter.Increment(7))
+    await members.stop()
+    for each in emptied:
+        shutil.rmtree(each.directory)
+    for each in kept, *emptied:
+        await each.open()
+        each.join()
+    report = await report_with(
+        emptied[0].group, lambda it: any("mosaik recover" in each.remedy for each in it.problems)
+    )
+    assert not any("bootstrap_expect" in each.remedy for each in report.problems)
+
+
 @pytest.mark.parametrize(
     ("voter", "other"),
     [

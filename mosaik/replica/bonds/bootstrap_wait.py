@@ -70,6 +70,10 @@ def describe_wait(
         )
     if waiting.may_join:
         facts.append("a peer may have a log whose other voters are down")
+        remedy = (
+            "Start the other nodes that have this group's log. No setting lets this node bootstrap beside "
+            "it. If a majority of the voters has lost its data, see `mosaik recover`."
+        )
     return Wait("; ".join([*facts, *_absent_nodes(listed, config, node, bonds)]), remedy)
 
 
