@@ -6,13 +6,19 @@ import msgspec
 import pytest
 from msgspec import msgpack
 
+from mosaik.consensus.messages import Envelope
 from mosaik.encoding.codec import PlainCodec
+from mosaik.replica.bonds.wire import Raft
 from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import COMMITS, PREVIOUS, git, require_previous
 
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
-APPENDED: dict[type[msgspec.Struct], list[str]] = {}
+#: They are listed by the type of the samples that hold them.
+APPENDED: dict[type[msgspec.Struct], list[str]] = {
+    Raft: [", awaits_listed=False"],
+    Envelope: [", awaits_listed=False"],
+}
 
 
 def begins_with(new: Any, old: Any) -> bool:
