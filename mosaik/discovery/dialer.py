@@ -199,7 +199,7 @@ class NeighbourDialer:
             hosts = _of_one_family(self._bootstrap_hosts.get(address, {})) or {address: None}
             if len(hosts) == 1:  # This node keeps a link to that peer for as long as it is up.
                 peer, (host,) = self._bootstrap_peers.get(address), hosts
-                by_node[peer or host] = host, peer if peer in neighbours else None
+                by_node[peer or host] = host, peer if peer and peer in neighbours else None
             else:
                 by_node.update((peer or host, (host, peer)) for host, peer in hosts.items())
         by_node.pop(self._catalog().local().entry.peer, None)
