@@ -5,7 +5,7 @@
 
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required
 from zoneinfo import ZoneInfo
 
@@ -238,3 +238,13 @@ def test_fraction_whose_digits_would_be_skipped_is_refused(of: Any) -> None:
     assert codec.decode(msgspec.msgpack.encode(f"{start}.000001000")).microsecond == 1
     with pytest.raises(CodecError, match="up to nine digits"):
         codec.decode(msgspec.msgpack.encode(f"{start}.000000000955700048032032"))
+
+
+@pytest.mark.parametrize("of", [time, time | date])
+def test_time_whose_zone_has_neither_a_key_nor_an_offset_is_refused(of: Any) -> None:
+    class Seasonal(tzinfo):  # as the zones of pytz and dateutil
+        def utcoffset(self, moment):
+            return None if moment is None else HOUR
+
+    with pytest.raises(CodecError, match=r"would be lost; use a zoneinfo\.ZoneInfo"):
+        codec_of(of).encode(time(9, tzinfo=Seasonal()))
