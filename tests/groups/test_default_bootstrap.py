@@ -106,8 +106,9 @@ async def test_empty_majority_beside_the_last_log_points_to_recovery(members: Me
     for each in kept, *emptied:
         await each.open()
         each.join()
+    await report_with(kept.group, lambda it: "mosaik recover" in str(it.problems))
     report = await report_with(
-        emptied[0].group, lambda it: any("mosaik recover" in each.remedy for each in it.problems)
+        emptied[0].group, lambda it: "that peer's status" in str(it.problems)
     )
     assert not any("bootstrap_expect" in each.remedy for each in report.problems)
 

@@ -72,7 +72,7 @@ def describe_wait(
         facts.append("a peer may have a log whose other voters are down")
         remedy = (
             "Start the other nodes that have this group's log. No setting lets this node bootstrap beside "
-            "it. If a majority of the voters has lost its data, see `mosaik recover`."
+            "it. If a majority of the voters has lost its data, that peer's status gives the remedy."
         )
     return Wait("; ".join([*facts, *_absent_nodes(listed, config, node, bonds)]), remedy)
 
