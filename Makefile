@@ -27,7 +27,7 @@ help:
 	@echo "make test              test every feature once"
 	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
 	@echo "                       PACKAGE=storage runs only those of mosaik/storage"
-	@echo "make test-landing      run the slow tests that every change must pass"
+	@echo "make test-landing      run the slow tests that this change must pass; MOSAIK_BASE=COMMIT says where it began"
 	@echo "make test-all          run every test, as a release must"
 	@echo "make test-macos        run the demo and the tests on Linux, with what macOS lacks hidden"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"

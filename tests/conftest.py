@@ -10,7 +10,6 @@ import os
 import re
 import signal
 import sys
-import time
 from collections.abc import AsyncIterator, Generator
 from contextlib import nullcontext
 from pathlib import Path
@@ -26,8 +25,8 @@ from mosaik.errors import ConfigError
 from mosaik.replica.bonds import bootstrap_guard
 from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.registry import Rule
-from tests.landing import is_release_only
-from tests.run import ROOT, SIMULATIONS
+from tests.landing import ROOT
+from tests.run import SIMULATIONS
 from tests.support.members import Members
 from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 
@@ -76,23 +75,16 @@ os.environ["MOSAIK_ASSUME_DISK"] = "1"
 
 @pytest.hookimpl(tryfirst=True)  # before pytest applies -m
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    mark_slow(items)
-    for item in items:
-        if item.get_closest_marker("slow") and is_release_only(item.nodeid):
-            item.add_marker(pytest.mark.release_only)
-
-
-def mark_slow(items: list[pytest.Item]) -> None:
-    """Mark slow conformance rules, and all but the first variant of a ``slow_variants`` test."""
+    """Mark campaigns, slow conformance rules, and all but the first variant of a ``slow_variants`` test."""
     seen: set[str] = set()
     for item in items:
-        if not isinstance(item, pytest.Function) or not hasattr(item, "callspec"):
-            continue
-        rule = item.callspec.params.get("rule")
-        if isinstance(rule, Rule) and rule.id in SLOW_RULES:
+        function = item.nodeid.partition("[")[0]
+        rule = item.callspec.params.get("rule") if hasattr(item, "callspec") else None
+        if item.get_closest_marker("campaign") or (
+            isinstance(rule, Rule) and rule.id in SLOW_RULES
+        ):
             item.add_marker(pytest.mark.slow)
         elif item.get_closest_marker("slow_variants"):
-            function = item.nodeid.partition("[")[0]
             if function in seen:
                 item.add_marker(pytest.mark.slow)
             seen.add(function)
@@ -154,29 +146,23 @@ def is_simulation(item: pytest.Item) -> bool:
     return any(item.path == ROOT / path for path in SIMULATIONS)
 
 
-#: The wall time and the CPU time at which a test began.
-BEGAN: Final = pytest.StashKey[tuple[float, float]]()
-
-
-def read_clocks() -> tuple[float, float]:
-    return time.perf_counter(), sum(os.times()[:4])
+#: The CPU time at which a test began, with that of child processes.
+BEGAN: Final = pytest.StashKey[float]()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
-    item.stash[BEGAN] = read_clocks()
+    item.stash[BEGAN] = sum(os.times()[:4])
     return (yield)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
-    """Add the test's cost, as `tests.landing` defines it, to its report."""
+    """Add the test's CPU time to its report."""
     yield
-    began, ended = item.stash[BEGAN], read_clocks()
-    wall, cpu = ended[0] - began[0], ended[1] - began[1]
-    # The wall time of a simulation is mostly spent waiting for a core.
-    cost = cpu if is_simulation(item) else max(cpu, wall / 2)
-    item.user_properties.append(("cost", f"{cost:.2f} {item.nodeid}"))
+    item.user_properties.append(
+        ("cost", f"{sum(os.times()[:4]) - item.stash[BEGAN]:.2f} {item.nodeid}")
+    )
 
 
 class TimeoutSettings(Protocol):

@@ -1,7 +1,7 @@
 """Run the test suite and print one line of totals.
 
-``python -m tests.run fast`` runs every feature once. ``slow`` runs the tests marked ``slow`` (many seeds,
-mutants, crash states), ``landing`` those of them that `tests.landing` selects, and ``all`` every test.
+``python -m tests.run fast`` runs every feature once. ``slow`` runs the other tests, ``landing`` those of them
+that `tests.landing` selects, and ``all`` every test.
 Further arguments go to pytest, such as a path or ``-x``. ``--package storage`` names the tests of
 ``mosaik/storage``.
 
@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,32 +29,15 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.landing import record_costs, recorded_costs
-
-ROOT: Final = Path(__file__).resolve().parent.parent
+from tests.landing import ROOT, files_in, files_of, find_change, select
 
 #: The marker expression of each selection.
 SELECTIONS: Final = {
     "fast": "not slow",
     "slow": "slow",
     # `.ci/run` runs the fast tests as an ordinary user, so this is their only run as root.
-    "landing": "(slow or root) and not release_only",
+    "landing": "(slow or root) and not campaign",
     "all": "slow or not slow",
-}
-
-#: The tests of a package that are not in the directory of its name.
-OTHER_TESTS: Final = {
-    "admin": ("cli/log", "cli/recover"),
-    "client": ("services/server",),
-    "consensus": ("groups/scenarios", "simulation/core"),
-    "groups": ("campaigns", "processes", "simulation/selftest"),
-    "machines": ("cli/schema", "groups/upgrades", "processes/tasks", "campaigns/workloads/tasks"),
-    "network": ("test_network.py",),
-    "protocol": ("client", "services/server"),
-    "replica": ("groups", "campaigns", "processes", "simulation/selftest"),
-    "services": ("client", "monitoring"),
-    "state_machine": ("groups/upgrades",),
-    "storage": ("campaigns/workloads/test_kills.py", "testing/storage"),
 }
 
 #: Tests that never wait and read no real clock, so they pass however slowly they run. Their timeouts
@@ -78,10 +61,10 @@ COSTLIEST: Final = 15
 
 @dataclass
 class Totals:
-    """The number of tests by outcome, the cost of each test, and the reason of each failure."""
+    """The number of tests by outcome, the CPU time of each file, and the reason of each failure."""
 
     outcomes: Counter[str] = field(default_factory=Counter[str])
-    costs: dict[str, float] = field(default_factory=dict[str, float])
+    costs: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
     failures: list[str] = field(default_factory=list[str])
 
     def add_report(self, report: Path) -> None:
@@ -95,8 +78,7 @@ class Totals:
                 self.outcomes["skipped" if "skipped" in tags else "passed"] += 1
             for noted in case.iterfind("properties/property[@name='cost']"):
                 cost, test = noted.attrib["value"].split(maxsplit=1)
-                if "skipped" not in tags:
-                    self.costs[test] = float(cost)
+                self.costs[test.partition("::")[0]] += float(cost)
 
 
 @contextmanager
@@ -126,33 +108,39 @@ def running_pytest(
         totals.outcomes["failed"] = max(1, totals.outcomes["failed"])
 
 
-def run_selection(selection: str, arguments: Sequence[str]) -> Totals:
-    """Run a selection. With arguments, which may name any tests, nothing runs in the background."""
+def run_selection(selection: str, files: Collection[str], arguments: Sequence[str]) -> Totals:
+    """Run a selection in these files. Without any, pytest finds the tests that the arguments name."""
     totals, markers = Totals(), SELECTIONS[selection]
+    simulations = [] if selection == "fast" else [path for path in SIMULATIONS if path in files]
+    others = sorted(path for path in files if path not in simulations)
     with ExitStack() as stack:
-        chosen = arguments
-        if selection != "fast" and not arguments:
-            chosen = [f"--ignore={path}" for path in SIMULATIONS]
-            simulations = [*WORKERS, "2", *SIMULATIONS]
-            stack.enter_context(running_pytest(totals, markers, simulations, background=True))
-        stack.enter_context(running_pytest(totals, markers, [*WORKERS, "3", *chosen]))
+        if simulations:
+            background = [*WORKERS, "2", *simulations, *arguments]
+            stack.enter_context(running_pytest(totals, markers, background, background=True))
+        stack.enter_context(running_pytest(totals, markers, [*WORKERS, "3", *others, *arguments]))
     return totals
 
 
-def paths_of(package: str) -> list[str]:
-    """Return the paths of the tests of a package of the library. An unknown package has none."""
-    paths = [f"tests/{name}" for name in (package, *OTHER_TESTS.get(package, ()))]
-    return [path for path in paths if (ROOT / path).exists()]
+def landing_files() -> list[str]:
+    """Say which commit the change is compared with, and return the test files for it."""
+    if change := find_change():
+        base, changed = change
+        files = select(changed)
+        print(
+            f"{len(changed)} files differ from {base:.9}, so the slow tests of {len(files)} files run."
+        )
+        return files
+    print(
+        "There is no commit to compare with, so all packages are tested. MOSAIK_BASE can name one."
+    )
+    return select(None)
 
 
 def print_costliest(costs: Mapping[str, float]) -> None:
     """Print the files whose tests cost most."""
-    seconds = defaultdict[str, float](float)
-    for test, cost in costs.items():
-        seconds[test.partition("::")[0]] += cost
-    print("\nThe costliest files, in seconds of one core:")
-    for path in sorted(seconds, key=seconds.__getitem__, reverse=True)[:COSTLIEST]:
-        print(f"{seconds[path]:6.0f} s  {path}")
+    print("\nThe costliest files, in seconds of CPU time:")
+    for path in sorted(costs, key=costs.__getitem__, reverse=True)[:COSTLIEST]:
+        print(f"{costs[path]:6.0f} s  {path}")
 
 
 def main() -> int:
@@ -162,24 +150,25 @@ def main() -> int:
     parser.add_argument("selection", choices=SELECTIONS)
     parser.add_argument("pytest_arguments", nargs=argparse.REMAINDER)
     given = parser.parse_args()
-    paths = paths_of(given.package) if given.package else []
-    if given.package and not paths:
-        parser.error(
-            f"mosaik has no package {given.package!r} with tests; name one such as storage"
-        )
+    files: Collection[str] = ()
+    if given.package:
+        if not (files := files_of(given.package)):
+            parser.error(
+                f"mosaik has no package {given.package!r} with tests; name one such as storage"
+            )
+    elif given.selection == "landing":
+        files = landing_files()
+    elif given.selection != "fast" and not given.pytest_arguments:
+        files = files_in([""])
+    sys.stdout.flush()
     # A shell starts background jobs with SIGINT ignored. Children inherit that, and some tests send SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    is_recording = bool(os.environ.get("MOSAIK_RECORD_COSTS"))
-    if is_recording and given.selection != "slow":
-        parser.error("only the costs of slow tests are recorded; run make test-slow")
     started = time.monotonic()
     # Hundreds of child processes would each compile every module.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    totals = run_selection(given.selection, [*paths, *given.pytest_arguments])
+    totals = run_selection(given.selection, files, given.pytest_arguments)
     counts = totals.outcomes
     print_costliest(totals.costs)
-    if is_recording:
-        record_costs(recorded_costs() | totals.costs)
     for failure in totals.failures:  # Again, because they are far up in a long output.
         print(f"\nFAILED {failure}")
     print(f"\nThe tests took {time.monotonic() - started:.0f} s.")

@@ -42,6 +42,8 @@ jobs:
           python-version-file: .python-version
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends etcd-client pgbouncer prometheus strace
       - run: bash .ci/run
+        env:
+          MOSAIK_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
   # The example's README, with a PostgreSQL container that is killed and restarted.
   containers:

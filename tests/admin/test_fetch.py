@@ -402,7 +402,7 @@ async def test_time_after_a_file_was_made_is_refused(tmp_path: Path, is_hot: boo
         await plan_restore(idle + timedelta(hours=1))
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_memory_of_merging_and_fetching_is_far_below_the_size_of_the_backup(
     tmp_path: Path,
 ) -> None:

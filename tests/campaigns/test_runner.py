@@ -34,7 +34,7 @@ class Miscounted(ClientCounter):
             await self.group.through(await self.group.leader()).execute(Counter.Increment())
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @needs_linux("loopback addresses")
 async def test_further_workload_fails_its_check_after_the_fault_of_another(tmp_path: Path) -> None:
     further = Miscounted()

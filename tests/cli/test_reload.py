@@ -413,7 +413,7 @@ scp() { cp "$1" "$2" "../${3%%:*}/${3#*:}"; }
 """
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_guides_rollout_deploys_to_all_hosts_or_stops_at_the_first_refusal(tmp_path: Path) -> None:
     guide = (DOCS / "how-to/deploy.md").read_text()
     (script,) = re.findall(r"```bash\n(.*?)```", guide, re.DOTALL)

@@ -26,6 +26,7 @@ def demo(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize(("backend", "kills"), [("sqlite", 1), ("lmdb", 2), ("rocksdb", 2)])
 def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)

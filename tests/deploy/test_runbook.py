@@ -23,7 +23,7 @@ from tests.deploy.hosts import DEPLOY, Host, machines, wait_for
 from tests.deploy.journal import WRITERS
 from tests.docs.pages import procedure
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.campaign
 
 USER: Final = 990
 DIRECTORY: Final = "/etc/mosaik"

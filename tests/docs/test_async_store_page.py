@@ -28,7 +28,7 @@ def test_file_store_of_the_guide_passes_node_rule(
     assert result.outcome is RuleOutcome.PASSED, result.detail
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.timeout(1500)
 def test_mongodb_example_installs_and_passes_its_tests(tmp_path: Path) -> None:
     pytest.importorskip("pymongo")

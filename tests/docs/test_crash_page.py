@@ -51,7 +51,7 @@ def write(directory: Path) -> Path:
     return directory / "check_dice.py"
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
     write(tmp_path)
     done = run(tmp_path, "--ignore", OPENING_TEST)
@@ -65,7 +65,7 @@ def test_page_opens_with_a_test_of_at_most_20_lines() -> None:
     assert len(text.splitlines()) <= 20
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_opening_test_passes(backend: str, tmp_path: Path, pytestconfig: pytest.Config) -> None:
     require(backend)
@@ -79,7 +79,7 @@ def test_opening_test_passes(backend: str, tmp_path: Path, pytestconfig: pytest.
     assert "1 passed" in done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("name", BUGS)
 def test_opening_test_catches_a_planted_bug(
     name: str, tmp_path: Path, pytestconfig: pytest.Config

@@ -15,7 +15,7 @@ import pytest
 from tests.docs.pages import DOCS, ROOT, files
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("example", "modules"),
     [

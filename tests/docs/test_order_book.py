@@ -37,7 +37,7 @@ _CRASH_TEST = "tests/test_book.py::test_no_order_is_lost_in_crashes[sqlite]"
 _CHECK_MACHINE = "tests/test_book.py::test_generated_orders_never_cross_the_book"
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("bug", "test", "report"),
     [

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from tests.etcd.support import etcd_address, with_front
-from tests.run import ROOT
+from tests.landing import ROOT
 from tests.support.members import Members
 
 

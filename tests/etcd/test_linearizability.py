@@ -99,6 +99,7 @@ async def kill_leader(cluster: Cluster, clients: Clients) -> tuple[float, float]
     return began, ended
 
 
+@pytest.mark.campaign
 async def test_front_is_linearizable_and_writes_once_when_leaders_are_killed(
     tmp_path: Path,
 ) -> None:

@@ -287,7 +287,7 @@ async def without_stall(start: Callable[[], Awaitable[Any]], share: float = 0.06
     raise AssertionError(f"the longest turns did {shares} of the work")
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_range_of_100_000_keys_never_stalls_the_loop(
     member: Member, client: GrpcClient
 ) -> None:

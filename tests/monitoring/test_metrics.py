@@ -192,7 +192,7 @@ async def test_promtool_accepts_the_metrics(registry: CollectorRegistry) -> None
 
 
 @needs_promtool
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_promtool_accepts_the_configuration_and_passes_the_rule_tests() -> None:
     promtool("check", "config", RULES / "prometheus.yml")
     promtool("test", "rules", RULES / "alerts.test.yml")

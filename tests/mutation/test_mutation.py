@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.landing import ROOT
 from tests.mutation.__main__ import select
 from tests.mutation.harmless import recorded_reasons
 from tests.mutation.mutations import mutations_of, sample
 from tests.platforms import needs_linux
-from tests.run import ROOT
 
 LIBRARY = """
 def countdown(start, log):

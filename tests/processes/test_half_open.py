@@ -59,7 +59,7 @@ async def wait_closed(reader: asyncio.StreamReader, writer: asyncio.StreamWriter
         writer.transport.abort()
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_half_open_connections_use_bounded_descriptors_and_memory(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST) as cluster:
         await cluster.wait_online()

@@ -111,6 +111,7 @@ def write_files(cluster: Cluster) -> Path:
     return path
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("kills", [False, True])
 async def test_no_write_fails_and_each_row_is_handled_once(tmp_path: Path, kills: bool) -> None:
     cluster = Cluster(tmp_path, machine=f"{MODULE}:Audit", consensus={"auto_upgrade": False})

@@ -57,10 +57,12 @@ async def replayed(
 # -- a long log -------------------------------------------------------------------------------------
 
 
+@pytest.mark.campaign
 async def test_replay_of_million_entries_does_not_stall(tmp_path: Path, backend: str) -> None:
     assert is_sliced(await replayed(tmp_path, backend, 1_000_000))
 
 
+@pytest.mark.campaign
 async def test_catch_up_stalls_neither_leader_nor_joiner(tmp_path: Path) -> None:
     async with cluster_of_one(tmp_path, "sqlite") as cluster:
         (node,) = cluster.nodes
@@ -72,6 +74,7 @@ async def test_catch_up_stalls_neither_leader_nor_joiner(tmp_path: Path) -> None
 # -- many commands at once --------------------------------------------------------------------------
 
 
+@pytest.mark.campaign
 async def test_large_batches_do_not_stall_three_nodes(tmp_path: Path, backend: str) -> None:
     async with cluster_of_three(tmp_path, backend) as cluster:
         await cluster.wait_online()

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 
-from tests.run import ROOT
+from tests.landing import ROOT
 from tests.windows.wine import missing_programs, run_python, running_wine
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from mosaik._system.prctl import IS_LINUX
 from tests.docs.pages import python_blocks
-from tests.run import ROOT
+from tests.landing import ROOT
 
 pytestmark = pytest.mark.skipif(IS_LINUX, reason="for macOS and Windows")
 

@@ -29,7 +29,7 @@ from typing import Final
 
 from packaging.requirements import Requirement
 
-from tests.run import ROOT
+from tests.landing import ROOT
 
 HOME: Final = ROOT / ".mosaik/windows"
 _VERSION: Final = "3.14"

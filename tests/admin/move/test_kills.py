@@ -16,7 +16,7 @@ from tests.platforms import needs_posix
 from tests.storage.stores import require
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @needs_posix("fork")
 @pytest.mark.parametrize(
     ("old", "new", "fault"),

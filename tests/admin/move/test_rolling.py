@@ -15,7 +15,7 @@ from tests.admin.move.nodes import JOURNAL
 from tests.storage.stores import encrypted_stores, require
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.real_time
 async def test_group_under_load_moves_through_every_kind_of_store(tmp_path: Path) -> None:
     for backend in ("lmdb", "rocksdb", "postgresql"):

@@ -16,7 +16,7 @@ class LateArrival(Floods):
         await self._bystander.execute(Arrivals.add(min(self._refused)))
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @needs_linux("loopback addresses")
 async def test_floods_fails_its_check_if_a_refused_command_is_applied(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="a refused command was applied"):

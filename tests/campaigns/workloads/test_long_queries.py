@@ -23,12 +23,14 @@ class Stale(LongQueries):
     setup = "tests.campaigns.workloads.test_long_queries:repeat_first_answer"
 
 
+@pytest.mark.campaign
 async def test_long_queries_read_one_recent_state_under_faults(tmp_path):
     counts = await run(tmp_path, LongQueries(), faults=3)
     assert counts["faults"] == 3
     assert counts["scans that a write overtook"] > 0
 
 
+@pytest.mark.campaign
 async def test_long_queries_fails_its_check_if_a_query_reads_an_earlier_state(tmp_path):
     with pytest.raises((AssertionError, ExceptionGroup)) as caught:
         await run(tmp_path, Stale(), faults=3)

@@ -14,7 +14,7 @@ from typing import Any, Final
 import httpx
 import pytest
 
-from tests.run import ROOT
+from tests.landing import ROOT
 
 #: Where `make test-etcd` installs the clients that cannot share the tests' environment.
 CLIENTS: Final = ROOT / ".mosaik" / "etcd-clients"

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.etcd.tools.programs import needs, output_of
-from tests.run import ROOT
+from tests.landing import ROOT
 
 pytestmark = [needs("etcd"), pytest.mark.timeout(600)]
 

@@ -23,6 +23,7 @@ async def test_rolling_upgrade_under_load_keeps_everything_that_was_acknowledged
     await upgrade(Deployment(tmp_path, ["sqlite"]), prepare_releases(tmp_path))
 
 
+@pytest.mark.campaign
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("backends", ["rocksdb-lmdb-sqlite", "journal-postgres-mariadb", "mysql"])
 async def test_encrypted_upgrade_keeps_each_store_and_a_backup_that_both_releases_restore(

@@ -140,7 +140,7 @@ def put_in_place(hosts: list[Host], name: str) -> None:
 
 
 @needs_signals
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_refused_and_early_releases_store_no_wrong_value_and_fail_no_task(
     hosts: list[Host],
 ) -> None:

@@ -161,7 +161,7 @@ async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
     await until(lambda: last.group.leader is None, 5)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("failure", ["crash", "partition"])
 async def test_many_quiescent_groups_replace_failed_node_and_become_quiescent_again(
     members: Members, failure: str

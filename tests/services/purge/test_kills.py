@@ -11,7 +11,7 @@ import pytest
 
 from mosaik import Operator
 from mosaik.testing import Cluster
-from tests.run import ROOT
+from tests.landing import ROOT
 from tests.services.purge.dying import STEPS
 from tests.services.purge.people import BACKENDS, MARK, People, holders
 

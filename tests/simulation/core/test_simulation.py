@@ -44,7 +44,9 @@ SEEDS_PER_PART = 100
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize(
+    "part", [pytest.param(it, marks=[pytest.mark.campaign] if it else []) for it in range(PARTS)]
+)
 def test_correct_core_passes_random_scenarios(
     part: int, record_property: Callable[[str, object], None]
 ) -> None:
@@ -72,7 +74,7 @@ SPECIAL = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("scenario", SPECIAL.values(), ids=SPECIAL)
 def test_correct_core_passes_special_scenario(scenario: Scenario) -> None:
     for seed in range(12):

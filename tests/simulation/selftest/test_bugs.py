@@ -27,7 +27,7 @@ def require_pass(seed: int, chosen: Scenario) -> None:
         _passed.append((seed, chosen))
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_planted_bug_is_detected(bug: SimulatedBug) -> None:

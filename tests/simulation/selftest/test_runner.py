@@ -55,7 +55,7 @@ def test_violation_during_write_fails_run() -> None:
             assert "One Vote per Term: planted" in run_seed(2).violation
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_trace_does_not_depend_on_python_hash_seed() -> None:
     def hashes(hash_seed: str) -> list[str]:
         program = (

@@ -64,7 +64,7 @@ class NonVacuousSimulation(LeaderTrackingSimulation):
             ) from error
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_correct_code_passes_all_seeds(
@@ -101,7 +101,7 @@ def test_correct_code_passes_seeds_with_upgrades() -> None:
     assert [name for name in MIN_UPGRADE_COVERAGE if not summary.counts[name]] == []
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.timeout(900)
 def test_correct_code_rejects_requests_after_quorum_loss() -> None:
     summary = Summary({}, replay_command)

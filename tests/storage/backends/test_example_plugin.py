@@ -55,7 +55,7 @@ def test_example_backend_passes_rule(rule: Rule) -> None:
     assert_passes(rule, STORE)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("rule", POWER_RULES, ids=[rule.id for rule in POWER_RULES])
 def test_example_backend_passes_rule_when_compacting_on_every_commit(rule: Rule) -> None:
     assert_passes(rule, COMPACTING)

@@ -201,7 +201,7 @@ def test_checker_agrees_with_oracle(history: list[Operation]) -> None:
     assert (check_linearizable(history, Register()) == []) == oracle(history)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @settings(max_examples=600, deadline=None)
 @given(st.lists(operations(open_sixths=3), max_size=6))
 def test_checker_agrees_with_oracle_on_many_unknown_outcomes(history: list[Operation]) -> None:

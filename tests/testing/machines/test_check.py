@@ -113,7 +113,7 @@ class Everyday(Machine, name="everyday"):
         pass
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     "factory",
     [Jobs, Everyday, specimens.ChangeBeforeRejection, specimens.HashOrder, specimens.WallClock],

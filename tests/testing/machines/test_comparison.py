@@ -61,7 +61,7 @@ class Harmless(GlobalIds):
         return random.choice("ab")
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @needs_posix("fork")
 @pytest.mark.parametrize("factory", [GlobalIds, LocalIds])
 def test_check_finds_ids_from_outside_the_rows_among_random_values(factory: Any) -> None:

@@ -38,7 +38,7 @@ def one_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hash_seeds.HashSeeds, "require_agreement", agree)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("factory", "problem"),
     [
@@ -61,7 +61,7 @@ def test_search_finds_bug_and_reports_code_that_reproduces_it(
         exec(code, {})
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("factory", [books.PlainBook, books.Book, books.Versioned, Counter])
 def test_search_passes_a_correct_machine(factory: Any) -> None:
     check_machine(factory, examples=20)

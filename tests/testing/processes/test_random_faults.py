@@ -86,7 +86,7 @@ def test_impossible_kinds_are_refused(tmp_path: Path, kinds: Any, message: str) 
 
 
 @needs_all_kinds
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.mosaik(nodes=3)
 async def test_sqlite_survives_every_kind(cluster: Cluster) -> None:
     assert set(await run_under_load(cluster, seed=0)) == set(KINDS)

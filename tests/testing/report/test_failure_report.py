@@ -246,7 +246,7 @@ class Store(Storage):
 
 
 @needs_posix("SIGALRM")
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_plugin_under_xdist_reports_each_phase_and_a_timeout(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(SUITE)
     (tmp_path / "store.py").write_text(STORE)

@@ -140,7 +140,7 @@ def test_kit_fails_store_whose_container_loses_commits(
     assert "the state of step 0" in result.detail
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("kind", ["process"], indirect=True)
 def test_installed_package_of_the_guide_survives_its_killed_server(
     kind: None, package: Path

@@ -42,6 +42,7 @@ def run(store: type, id_: str) -> RuleResult:
     return run_rule(next(each for each in rules() if each.id == id_), backend(store))
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("store", CAUGHT_BY, ids=lambda store: store.__name__)
 def test_unsafe_store_fails_intended_rule(
     store: type[Any], monkeypatch: pytest.MonkeyPatch
@@ -54,6 +55,7 @@ def test_unsafe_store_fails_intended_rule(
     assert re.search(pattern, result.detail), result.detail
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("store", "id_"),
     [

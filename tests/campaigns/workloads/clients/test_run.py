@@ -15,17 +15,17 @@ from tests.campaigns.workloads.clients import fencing
 from tests.campaigns.workloads.clients.calls import ClientCounter, ClientHistory
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_client_history_is_linearizable_under_leader_faults(tmp_path: Path) -> None:
     print(await run(tmp_path, ClientHistory(), faults=len(LEADER_FAULTS), seed=1))
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_counter_is_exact_after_leader_kills(tmp_path: Path) -> None:
     print(await run(tmp_path, ClientCounter(), faults=3, seed=1))
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_lock_is_exclusive_under_pauses_partitions_and_clock_jumps(tmp_path: Path) -> None:
     print(await run(tmp_path, fencing.Fencing(), faults=fencing.FAULTS.index("kill"), seed=1))
 

@@ -11,7 +11,7 @@ from tests.campaigns.workloads.leases.workload import Leases
 from tests.platforms import needs_linux
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @needs_linux("loopback addresses")
 async def test_leased_reads_are_linearizable_while_their_member_is_cut_off(tmp_path: Path) -> None:
     counts = await run(tmp_path, Leases(), faults=2, seed=0)

@@ -18,7 +18,7 @@ FIRED = Receipt(7, 1100, -1, "BankWithTax", 1, "third", "first", 91)
 RERUN = PAID._replace(token="other")
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_members_with_different_code_match_the_model_after_faults(tmp_path: Path) -> None:
     print(await run(tmp_path, MixedCode(), faults=2, seed=1))
 

@@ -12,7 +12,7 @@ from tests.campaigns.workloads.tasks.receiver import Call
 from tests.campaigns.workloads.tasks.workload import Tasks
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 async def test_tasks_pass_all_checks_after_pause_partition_and_kill(tmp_path: Path) -> None:
     print(await run(tmp_path, Tasks(), faults=3, seed=1))
 

@@ -10,7 +10,7 @@ from tests.campaigns.workloads.witnesses.workload import AT_DEPOSED_LEADER, Witn
 from tests.platforms import needs_linux
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @needs_linux("witness reads")
 async def test_workers_reads_are_linearizable_after_their_member_has_moved(tmp_path: Path) -> None:
     counts = await run(tmp_path, Witnesses(only="move"))

@@ -94,7 +94,7 @@ def wait_for_more_calls(host: Host) -> None:
 
 
 @needs_signals
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("order", ["".join(each) for each in permutations("Lab")])
 def test_deploy_of_a_table_that_a_command_writes_fails_no_call(
     hosts: dict[int, Host], order: str

@@ -46,9 +46,9 @@ def test_renamed_field_of_a_result_is_refused() -> None:
     assert cross("rename a field without a mark", [("result",)])["refused release"]
 
 
-#: All edits take about five minutes of CPU time. Every change passes a third of them, and a release all.
+#: All edits take about five minutes of CPU time. A landing passes a third of them, and a release all.
 _EDITS: Final = [
-    pytest.param(name, marks=[pytest.mark.release_only] if number % 3 else [])
+    pytest.param(name, marks=[pytest.mark.campaign] if number % 3 else [])
     for number, name in enumerate(EDITS)
 ]
 
@@ -102,7 +102,7 @@ BUGS: Final[dict[str, tuple[Change, str, str, str]]] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("name", BUGS)
 def test_crossing_detects_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     bug, edit, role, symptom = BUGS[name]
