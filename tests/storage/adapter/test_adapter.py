@@ -52,7 +52,7 @@ from tests.storage.backends.example_plugin import ROOT
 from tests.storage.support import OTHER, PEER, entries, identity
 from tests.support.members import Members
 from tests.support.probes import replica_of
-from tests.testing.storage.framework_rules import FRAMEWORK_RULES
+from tests.testing.storage.framework_rules import ENGINE_RULES
 
 
 def opened(store: Any, data_dir: Path | None = None) -> closing[Store]:
@@ -611,7 +611,7 @@ QUICK = {"BATCH-01", "GROUP-01", "GROUP-03", "GROUP-04", "LOG-07", "LOG-09", "LO
     "rule",
     [
         pytest.param(each, id=each.id, marks=() if each.id in QUICK else pytest.mark.slow)
-        for each in (*rules(), *FRAMEWORK_RULES)
+        for each in (*rules(), *ENGINE_RULES)
     ],
 )
 def test_documented_store_passes_rule(rule: Rule) -> None:

@@ -599,6 +599,12 @@ def full_map_can_be_pruned(context: RuleContext) -> None:
         _check_way_out(store.log(make_identity()), "map")
 
 
+#: The rules about calls that the framework refuses before it asks an engine. One backend shows them.
+_REFUSALS: Final = {"HARD-03", "HARD-04", "LOG-11", "BATCH-03", "IDENT-03", "IDENT-04", "IDENT-05"}
+#: The rules that every engine must pass.
+ENGINE_RULES: Final = [each for each in FRAMEWORK_RULES if each.id not in _REFUSALS]
+
+
 def assert_rejected(log: GroupLog[Any], batch: WriteBatch[Any], what: str) -> None:
     """Assert that writing a batch raises `InvalidBatch` and leaves the log unchanged."""
     before = (read_view(log), log.hard_state)

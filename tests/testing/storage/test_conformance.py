@@ -8,7 +8,7 @@ import pytest
 
 from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, StorageConformance
 from mosaik.testing.storage.report_card import claims_of
-from tests.testing.storage.framework_rules import FRAMEWORK_RULES
+from tests.testing.storage.framework_rules import ENGINE_RULES, FRAMEWORK_RULES
 
 
 class BuiltIn(StorageConformance):
@@ -37,7 +37,7 @@ class BuiltIn(StorageConformance):
         except pytest.xfail.Exception as failure:
             pytest.fail(str(failure))
 
-    @pytest.mark.parametrize("check", FRAMEWORK_RULES, ids=lambda rule: rule.id)
+    @pytest.mark.parametrize("check", ENGINE_RULES, ids=lambda rule: rule.id)
     def test_framework_rule(self, check: Rule) -> None:
         claims = claims_of(self.backend.describe())
         if check.guarantee is Guarantee.FUNCTIONAL or check.guarantee in claims:
@@ -53,6 +53,10 @@ def _lacks_strace_or_files(reason: str) -> bool:
 
 class TestMemory(BuiltIn):
     backend = BackendUnderTest("memory://")
+
+    @pytest.mark.parametrize("check", FRAMEWORK_RULES, ids=lambda rule: rule.id)
+    def test_framework_rule(self, check: Rule) -> None:
+        super().test_framework_rule(check)
 
 
 class TestSqlite(BuiltIn):

@@ -25,7 +25,7 @@ from mosaik.storage.server_url import normalize
 from mosaik.testing.storage import Rule, RuleOutcome, rules, run_rule
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import OTHER, entries, identity
-from tests.testing.storage.framework_rules import FRAMEWORK_RULES
+from tests.testing.storage.framework_rules import ENGINE_RULES
 
 pytest.importorskip("sqlalchemy")
 pytest.importorskip("psycopg")
@@ -46,7 +46,7 @@ from tests.storage.backends.sql_tables.future_revision import add_revision
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", [*rules(), *FRAMEWORK_RULES], ids=lambda rule: rule.id)
+@pytest.mark.parametrize("rule", [*rules(), *ENGINE_RULES], ids=lambda rule: rule.id)
 def test_server_backend_passes_rule(rule: Rule, subject: ServerUnderTest) -> None:
     result = run_rule(rule, subject)
     if result.outcome in {RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE}:
