@@ -61,8 +61,11 @@ def test_planted_bug_fails_intended_rule(bug: StorageBug, monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("id_", sorted({bug.rule for bug in BUGS}))
+@pytest.mark.parametrize(
+    "id_", sorted({"IDENT-06", "IDENT-07", "READ-05", *NEED_LMDB, *NEED_ROCKSDB})
+)
 def test_rule_passes_without_planted_bug(id_: str) -> None:
+    """`test_conformance` runs every rule, but might skip these, and its memory store has no name to reopen."""
     result = run_rule(RULES[id_], backend_for(RULES[id_]))
     skip_without_root(result)
     assert result.outcome is RuleOutcome.PASSED, result.detail
