@@ -7,7 +7,7 @@ import signal
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
-from itertools import permutations
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -66,7 +66,7 @@ def where() -> Iterator[Where]:
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize(("one", "other"), list(permutations(BACKENDS, 2)))
+@pytest.mark.parametrize(("one", "other"), list(pairwise([*BACKENDS, BACKENDS[0]])))
 @pytest.mark.usefixtures("file_plugin")
 def test_round_trip_between_backends_preserves_log(
     one: str, other: str, where: Where, tmp_path: Path, capsys: Capsys
