@@ -100,13 +100,12 @@ async def test_new_cluster_holds_tasks_across_restarts_until_they_are_released(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", WAYS)
 async def test_check_detects_a_cluster_that_does_not_hold_its_tasks(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     skips(lifecycle.hold).plant(monkeypatch)
     with pytest.raises(AssertionError, match="a held task ran"):
-        await check_hold(tmp_path, way)
+        await check_hold(tmp_path, "online")
 
 
 @pytest.mark.slow

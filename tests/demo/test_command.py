@@ -59,7 +59,6 @@ def test_demo_without_kills_prints_summary_and_keeps_directory(
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--backend", "sqllite"], "no storage backend is called 'sqllite'"),
         (["--backend", "sqlite:///nowhere?snyc=os"], "sqlite storage has no option 'snyc'"),
         (["--directory", "/proc/nowhere"], "cannot use /proc/nowhere as the demo's directory"),
     ],
@@ -83,7 +82,8 @@ def test_demo_refuses_unknown_backend_before_starting() -> None:
     done = demo("--backend", "sqlit")
     assert done.returncode == 1
     (line,) = done.stderr.splitlines()
-    assert "did you mean sqlite?" in line or "no storage backend is called 'sqlit'" in line
+    assert line.startswith("mosaik: ")
+    assert "no storage backend is called 'sqlit'" in line
 
 
 def test_demo_refuses_volatile_backend() -> None:

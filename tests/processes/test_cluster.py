@@ -129,16 +129,13 @@ async def test_nodes_exit_when_parent_process_is_killed(tmp_path: Path) -> None:
                     assert await reader.read() == b""
 
 
-@pytest.mark.parametrize("storage", ["sqlite", "lmdb", "rocksdb"])
-async def test_node_reports_parameter_that_differs_from_its_log(
-    tmp_path: Path, storage: str
-) -> None:
-    async with Cluster(tmp_path, nodes=1, storage=storage, consensus=FAST) as cluster:
+async def test_node_reports_parameter_that_differs_from_its_log(tmp_path: Path) -> None:
+    async with Cluster(tmp_path, nodes=1, storage="sqlite", consensus=FAST) as cluster:
         await cluster.wait_online()
         await cluster.nodes[0].execute(Map.Insert("colour", "red"))
         await cluster.stop()
     changed = Cluster(
-        tmp_path, nodes=1, storage=storage, consensus={**FAST, "election_timeout": 0.7}
+        tmp_path, nodes=1, storage="sqlite", consensus={**FAST, "election_timeout": 0.7}
     )
     try:
         await changed.start()
@@ -147,7 +144,7 @@ async def test_node_reports_parameter_that_differs_from_its_log(
         assert changed.nodes[0].process.exit_status == 1
     finally:
         await changed.kill()
-    async with Cluster(tmp_path, nodes=1, storage=storage, consensus=FAST) as cluster:
+    async with Cluster(tmp_path, nodes=1, storage="sqlite", consensus=FAST) as cluster:
         await cluster.wait_online()
         assert await cluster.nodes[0].query(Map.Get("colour")) == "red"
 

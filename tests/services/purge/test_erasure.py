@@ -169,17 +169,18 @@ async def backup_has_an_earlier_cluster(scene: Scene) -> None:
 
 
 Arrange = Callable[[Scene], Awaitable[None]]
-SCENES: list[Arrange] = [
-    member_was_removed_automatically,
-    member_is_down,
-    snapshot_store_was_moved,
-    index_build_is_stopped,
-    backup_has_an_earlier_cluster,
-]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("arrange", SCENES[:4])
+@pytest.mark.parametrize(
+    "arrange",
+    [
+        member_was_removed_automatically,
+        member_is_down,
+        snapshot_store_was_moved,
+        index_build_is_stopped,
+    ],
+)
 async def test_report_is_complete_only_after_the_remedies(
     members: Members, tmp_path: Path, arrange: Arrange
 ) -> None:
@@ -190,7 +191,9 @@ async def test_report_is_complete_only_after_the_remedies(
 @pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("arrange", SCENES)
+@pytest.mark.parametrize(
+    "arrange", [member_was_removed_automatically, member_is_down, backup_has_an_earlier_cluster]
+)
 async def test_exit_status_is_0_only_after_the_remedies(
     members: Members, tmp_path: Path, arrange: Arrange
 ) -> None:

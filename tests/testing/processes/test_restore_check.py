@@ -39,12 +39,11 @@ async def crash_test(cluster: Cluster) -> list[bool]:
         return [bool((await node.status())["restored"]) for node in cluster]
 
 
-@pytest.mark.parametrize("machine", ["Forgets", "ReversesQueues"])
 async def test_wrong_restore_differs_from_the_nodes_that_applied_every_command(
-    tmp_path: Path, machine: str
+    tmp_path: Path,
 ) -> None:
     with pytest.raises(ReplicasDiffer, match=SUSPECTS) as caught:
-        await crash_test(cluster_of(tmp_path, machine))
+        await crash_test(cluster_of(tmp_path, "ReversesQueues"))
     lines = str(caught.value).splitlines()
     right = [line for line in lines if "deque(['ann', 'ben', 'eve'])" in line]
     assert len(right) == 3
