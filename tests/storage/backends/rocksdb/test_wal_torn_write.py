@@ -7,6 +7,8 @@ import shutil
 import struct
 import subprocess
 import sys
+from collections.abc import Callable
+from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -38,21 +40,29 @@ os._exit(0)
 """
 
 
-def crashed_store(place: Path, writing: int) -> tuple[Path, int]:
-    """Create a store whose last write has ``writing`` entries.
+CrashedStore = Callable[[Path, int], tuple[Path, int]]
 
-    Returns:
-        Its newest write-ahead log, and the length of that log before the last write.
+
+@pytest.fixture(scope="module")
+def crashed_store(tmp_path_factory: pytest.TempPathFactory) -> CrashedStore:
+    """Return a function that creates a store whose last write has ``writing`` entries.
+
+    It returns the newest write-ahead log, and the length of that log before the last write.
     """
 
+    @cache
     def newest(writing: int) -> Path:
-        shutil.rmtree(place, ignore_errors=True)
+        place = tmp_path_factory.mktemp("crashed") / "store"
         command = [sys.executable, "-c", PROGRAM, f"rocksdb://{place}", str(writing)]
         subprocess.run(command, cwd=ROOT, check=True, timeout=60)
         return max(place.glob("*.log"), key=lambda path: int(path.stem))
 
-    before = newest(0).stat().st_size
-    return newest(writing), before
+    def create(place: Path, writing: int) -> tuple[Path, int]:
+        log = newest(writing)
+        shutil.copytree(log.parent, place)
+        return place / log.name, newest(0).stat().st_size
+
+    return create
 
 
 def erase(log: Path, first: int, last: int) -> None:
@@ -66,7 +76,7 @@ def erase(log: Path, first: int, last: int) -> None:
 @pytest.mark.parametrize("writing", [5, 200])
 @pytest.mark.parametrize("missing", ["the first", "one inside", "all but the first", "all"])
 def test_open_truncates_last_write_with_missing_pages(
-    tmp_path: Path, writing: int, missing: str
+    crashed_store: CrashedStore, tmp_path: Path, writing: int, missing: str
 ) -> None:
     log, before = crashed_store(tmp_path / "store", writing)
     size = log.stat().st_size
@@ -87,7 +97,9 @@ def test_open_truncates_last_write_with_missing_pages(
 
 
 @pytest.mark.slow
-def test_open_finds_torn_write_despite_newer_empty_log(tmp_path: Path) -> None:
+def test_open_finds_torn_write_despite_newer_empty_log(
+    crashed_store: CrashedStore, tmp_path: Path
+) -> None:
     """The power failed a second time, during the next open."""
     log, before = crashed_store(tmp_path / "store", 5)
     erase(log, before, log.stat().st_size)
@@ -106,7 +118,9 @@ def test_find_torn_batch_detects_missing_last_page_of_few_bytes(beyond: int) -> 
 
 
 @pytest.mark.slow
-def test_open_refuses_flipped_bit_instead_of_truncating(tmp_path: Path) -> None:
+def test_open_refuses_flipped_bit_instead_of_truncating(
+    crashed_store: CrashedStore, tmp_path: Path
+) -> None:
     log, _ = crashed_store(tmp_path / "store", 0)
     content = log.read_bytes()
     for at in (len(content) // 2, len(content) - 50):
@@ -116,7 +130,9 @@ def test_open_refuses_flipped_bit_instead_of_truncating(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_open_refuses_missing_page_before_later_batches(tmp_path: Path) -> None:
+def test_open_refuses_missing_page_before_later_batches(
+    crashed_store: CrashedStore, tmp_path: Path
+) -> None:
     """The disk lost a page of an acknowledged write. The later batches prove that it had been synced."""
     log, before = crashed_store(tmp_path / "store", 200)
     erase(log, PAGE, 2 * PAGE)
