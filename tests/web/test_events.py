@@ -77,7 +77,8 @@ async def test_id_that_cannot_be_resumed_gives_a_reset_and_then_new_events(
     browser = Browser()
     revision = await kv.put("first", b"")
     await browser.read(kv.watch(""))
-    await asyncio.sleep(30)  # The member keeps the events of a recent watch.
+    if cause == "compacted":
+        await asyncio.sleep(30)  # The member keeps the events of a recent watch.
     for _ in range(10 if cause == "compacted" else 1):
         await kv.put("missed", b"")
     ids = {"compacted": browser.last_id, "other cluster": f"ab-{revision}", "invalid": "9" * 5000}

@@ -212,7 +212,7 @@ async def test_batch_with_a_held_command_is_refused_as_a_whole(
 
 @pytest.mark.slow
 async def test_feed_of_a_held_command_is_refused(members: Members) -> None:
-    _, canary, _ = await members.form(3, machine=OLD)
+    _, canary, _ = await members.form(3, machine=OLD, consensus={"forward_timeout": 1})
     await deploy(LARGE_FIELD, canary)
     assert await outcome(canary.group.feed(order(LARGE_FIELD))) == "Offline"
 

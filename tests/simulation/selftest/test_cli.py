@@ -48,10 +48,11 @@ def short_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("short_seeds")
 def test_single_seed_prints_hash_and_counters(run: Run) -> None:
     status, out, _ = run("--seed", "3")
     assert status == 0
-    outcome = run_seed(3)
+    outcome = run_seed(3, short_scenario(3))
     assert out.startswith(f"seed 3: hash {outcome.hash:08x}, {outcome.steps} steps\n")
     assert out.endswith("no violations\n")
     assert f"{outcome.counts['acknowledged']}\n" in out
