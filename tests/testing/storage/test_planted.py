@@ -65,7 +65,7 @@ def test_planted_bug_fails_intended_rule(bug: StorageBug, monkeypatch: pytest.Mo
     "id_", sorted({"IDENT-06", "IDENT-07", "READ-05", *NEED_LMDB, *NEED_ROCKSDB})
 )
 def test_rule_passes_without_planted_bug(id_: str) -> None:
-    """`test_conformance` runs every rule, but might skip these, and its memory store has no name to reopen."""
+    """`test_conformance` runs every rule, but might skip these, or not open the same store twice."""
     result = run_rule(RULES[id_], backend_for(RULES[id_]))
     skip_without_root(result)
     assert result.outcome is RuleOutcome.PASSED, result.detail
