@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from mosaik.errors import AdditionNotInForce
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
 from mosaik.machines.machine.indexes.entries import scan
+from mosaik.machines.machine.indexes.stored_fields import StoredFields
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.indexes.view import IndexView
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
@@ -56,7 +57,16 @@ class IndexKeeper:
     far.
     """
 
-    __slots__ = ("_access", "_flags", "_get", "_is_final", "_loaded", "_scope", "_trackers")
+    __slots__ = (
+        "_access",
+        "_flags",
+        "_get",
+        "_is_final",
+        "_loaded",
+        "_scope",
+        "_stored",
+        "_trackers",
+    )
 
     def __init__(
         self,
@@ -70,12 +80,15 @@ class IndexKeeper:
         self._get = get
         self._loaded = loaded
         self._trackers: dict[str, Tracker] = {}
+        self._stored = StoredFields()
         self._flags: list[Change] = []
         self._is_final = access.is_query
 
     def adopt(self, name: str, value: Any) -> Any:
         """Wrap a freshly loaded attribute in an `IndexView` if it is an index. Return any other as it is."""
         if (index := self._scope.indexes.get(name)) is None:
+            if not self._is_final and isinstance(value, ContainerView):
+                self._note_fields(name, value)
             return value
         is_built = is_complete(index, self._access.rows)
         if not is_built:
@@ -93,16 +106,22 @@ class IndexKeeper:
         if self._access.is_query:
             return value
         table = elements_of(value)
-        self._trackers[name] = Tracker(index, table, is_built=is_built)
+        self._trackers[name] = Tracker(index, table, self._stored, is_built=is_built)
         return IndexView(table, partial(self._refresh, index))
 
-    def _refresh(self, index: DeclaredIndex) -> None:
+    def _note_fields(self, name: str, view: ContainerView) -> None:
+        """Make a view report the records that it decodes, if it is the source of an index."""
+        if indexes := [it for it in self._scope.indexes.values() if it.definition.source == name]:
+            elements_of(view).on_decode = partial(self._stored.note, indexes)
+
+    def _refresh(self, index: DeclaredIndex, is_final: bool = False) -> None:
         access = self._access
         if self._is_final or get_ident() != access.thread:
             return
         savepoint, access.savepoint = access.savepoint, None
         try:
-            self._trackers[index.name].update(self._get(index.definition.source))
+            source = self._get(index.definition.source)
+            self._trackers[index.name].update(source, is_final=is_final)
         finally:
             access.savepoint = savepoint
 
@@ -114,7 +133,7 @@ class IndexKeeper:
             if (is_final or index.definition.is_unique) and self._is_due(index):
                 if name not in self._trackers:
                     self._get(name)  # `adopt` creates the tracker.
-                self._refresh(index)
+                self._refresh(index, is_final)
         self._is_final = is_final
         if is_final and SWEEPS in self._access.rows.heads:
             for index in self._scope.indexes.values():
@@ -127,6 +146,7 @@ class IndexKeeper:
     def resume(self) -> None:
         """Prepare for the next command of a bulk import, whose commands share one transaction."""
         self._is_final = False
+        self._stored.clear()
         for tracker in self._trackers.values():
             tracker.forget_records()
 
@@ -140,7 +160,8 @@ class IndexKeeper:
             return
         if isinstance(source, ContainerView) and elements_of(source).origin == name:
             table = elements_of(self._get(index.name))
-            Tracker(index, table, is_built=True, cursor=sweep.cursor).update(source)
+            tracker = Tracker(index, table, self._stored, is_built=True, cursor=sweep.cursor)
+            tracker.update(source, is_final=True)
         else:
             again = replace(sweep, cursor=None, done=0, total=len(source))
             self._flags += [(DROP, index.name), *sweep_changes(rows, {key: again})]
