@@ -139,9 +139,13 @@ class IndexKeeper:
             for index in self._scope.indexes.values():
                 self._update_unfinished(index)
 
-    def is_steady(self) -> bool:
-        """Return False if an index may be under construction."""
-        return not self._flags and SWEEPS not in self._access.rows.heads
+    def changes_builds(self) -> bool:
+        """Return True if this transaction has completed the build of an index, or has started one again."""
+        return bool(self._flags)
+
+    def can_resume(self) -> bool:
+        """Return False if an index may be under construction, which `resume` does not allow for."""
+        return SWEEPS not in self._access.rows.heads
 
     def resume(self) -> None:
         """Prepare for the next command of a bulk import, whose commands share one transaction."""

@@ -222,9 +222,9 @@ class Collection:
                     else (sort_keys, keys, values)
                 )
 
-    def after(self, sort_key: Any, start: Any = None) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield (sort key, key, value) for the rows after `sort_key`, or from `start` if that is None."""
-        low = start if sort_key is None else sort_key + (1 if type(sort_key) is int else b"\0")
+    def after(self, sort_key: Any) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Yield (sort key, key, value) for the rows after `sort_key`, or for all if that is None."""
+        low = None if sort_key is None else sort_key + (1 if type(sort_key) is int else b"\0")
         for columns in self.scan(low):
             yield from zip(*columns, strict=True)
 

@@ -35,6 +35,7 @@ from mosaik.machines.machine.sweeps.store import (
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.state_machine.protocol.calls import preview
+from mosaik.state_machine.values.keys import AFTER, END
 
 #: The target duration of a slice, and the time from one slice to the next. Commands run in between.
 SLICE_SECONDS: Final = 0.015
@@ -147,13 +148,17 @@ class Slice:
                 return
 
     def _table_rows(self, transaction: Transaction) -> Iterator[tuple[Any, Cell, Cell]]:
-        """Yield the rows of a `Table` that the backfill has not visited yet.
+        """Yield the rows of a `Table` that the backfill has not visited yet, with only their sort keys.
 
         Each row is looked up anew, because the backfill's method may change the table.
         """
-        name, start = self.sweep.source, self.sweep.start or None
-        while row := next(transaction.elements(name).rows.after(self._cursor, start), None):
-            yield row
+        name, start = self.sweep.source, self.sweep.start
+        while True:
+            rows = transaction.elements(name).rows
+            low = start if self._cursor is None else self._cursor + END
+            if (sort_key := rows.first_sort_key(low, AFTER)) is None:
+                return
+            yield sort_key, None, None
 
     def _copy_keys(self, source: Elements, rows: Rows) -> None:
         """Begin a backfill over a dict by storing a copy of the dict's keys, over which it then iterates.

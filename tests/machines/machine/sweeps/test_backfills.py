@@ -8,6 +8,7 @@ from mosaik.errors import CodecError, ConfigError, Rejected, VersionNotInForce
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import store
 from mosaik.machines.machine.sweeps.slices import PERIOD_MS
+from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.harness_calls import Harness, read, run
 from tests.groups.upgrades.releases import (
@@ -270,3 +271,14 @@ def test_backfill_over_a_table_does_not_inherit_the_keys_of_a_cancelled_one() ->
     run(harness, "self.cancel('k'); self.context.start(Shop.other(), key='k')")
     harness.run_backfills()
     assert harness.machine.sums == {1: 1, 2: 1}
+
+
+def test_slice_keeps_its_writes_instead_of_undoing_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    index = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
+    harness = filled(COUNT, index, CONTAINERS["Table"])
+    run(harness, START)
+    with monkeypatch.context() as patch:
+        patch.setattr(Elements, "_undo", None)
+        harness.run_backfills()
+    assert read(harness, CENTS) == "'11111'"
+    assert [*harness.machine.by] == [(1, f"00{it}") for it in range(5)]
