@@ -14,14 +14,16 @@ from mosaik.encoding.wire_type import allows_extra
 from mosaik.state_machine.values.shapes import shape_of
 from mosaik.state_machine.values.watch import CONSTANT_CLASSES, is_constant
 
-_ATTRIBUTES, _SLOTS, _MAPPING, _ITEMS, _TUPLE, _OTHER = range(6)
+_ATTRIBUTES, _SLOTS, _DICT, _MAPPING, _ITEMS, _TUPLE, _OTHER = range(7)
 #: This also ends a cycle.
 _MAX_OBJECTS: Final = 256
 
 
 @lru_cache(maxsize=1024)
 def _kind_of(cls: Any) -> int:
-    if cls in (dict, OrderedDict, defaultdict, Counter):
+    if cls is dict:
+        return _DICT
+    if cls in (OrderedDict, defaultdict, Counter):
         return _MAPPING
     if cls in (list, set, deque):
         return _ITEMS
@@ -56,6 +58,9 @@ class Glance(list[Any]):
                 parts = state.values()
             elif kind == _SLOTS:
                 self += _Slots((each,)), (parts := get_referents(each))
+            elif kind == _DICT:
+                self += each, each.copy()
+                parts = get_referents(each)  # It leaves out the keys if all are texts.
             elif kind <= _ITEMS:
                 self += each, each.copy()
                 parts = each if kind == _ITEMS else [*each, *each.values()]

@@ -18,7 +18,7 @@ number means that other code holds the object, and may yet change it.
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from gc import get_referents
-from itertools import chain, compress, islice, repeat
+from itertools import chain, islice, repeat
 from operator import attrgetter, gt, is_
 from sys import getrefcount
 from types import FunctionType
@@ -128,12 +128,9 @@ class Watch:
         while level:
             deeper: list[Any] = []
             check()
-            for some in _pieces(level, check):
-                classes = {*map(type, some)}
-                for cls in classes - CONSTANT_CLASSES:
-                    objects = some
-                    if len(classes) > 1:
-                        objects = [*compress(some, map(is_, map(type, some), repeat(cls)))]
+            for some in _pieces([it for it in level if type(it) not in CONSTANT_CLASSES], check):
+                for cls in (classes := {*map(type, some)}):
+                    objects = [it for it in some if type(it) is cls] if len(classes) > 1 else some
                     if depth > _SHALLOW:
                         objects = [*{id(it): it for it in objects if id(it) not in seen}.values()]
                         seen.update(map(id, objects))

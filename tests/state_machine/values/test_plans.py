@@ -21,6 +21,7 @@ from mosaik.machines.machine import cells
 from mosaik.machines.machine.rows import templates
 from mosaik.state_machine.values import keys, plans, shapes, stream
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
+from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.state_machine.values import generative, timed_records
 from tests.state_machine.values.everyday import Declared, Node, Plan, Point, Price, describe
@@ -199,6 +200,49 @@ def test_models_from_one_template_need_no_walk_and_share_nothing_mutable() -> No
         one, other = (codec.cells.decode(codec.write(visit)[0], bytes) for _ in range(2))
     one.note = one.at.pop()
     assert describe(other) == describe(visit)
+
+
+def _row(structure: Random, atoms: Random, depth: int = 3) -> Any:
+    """Return a value of which `structure` chooses the classes and lengths, and `atoms` the rest."""
+    if not depth or structure.random() < 0.2:
+        return structure.choice(
+            [
+                atoms.choice([0, False, -0.0, None, "a", b"a", 2**70, [], {}]),
+                timed_records.random_time(atoms),
+                atoms.choice([*Plan]),
+                Decimal(atoms.randrange(100)) / 10,
+            ]
+        )
+    parts = [_row(structure, atoms, depth - 1) for _ in range(structure.randrange(4))]
+    keys = atoms.sample(structure.choice([[1, "1", None], [(1,), Plan.FREE, 1]]), len(parts))
+    containers = [parts, tuple(parts), dict(zip(keys, parts, strict=True)), {*keys}]
+    return structure.choice(
+        [*containers, Order(parts), Point(parts), timed_records.Visit(at=parts)]
+    )
+
+
+@pytest.mark.parametrize("seeds", [6, pytest.param(300, marks=pytest.mark.slow)])
+def test_rows_of_one_structure_are_read_and_copied_exactly_and_share_nothing(seeds: int) -> None:
+    for seed in range(seeds):
+        codec, atoms = Codec(*TYPES, *timed_records.TYPES), Random(-seed)
+        rows = [[_row(Random(seed), atoms)] for _ in range(6)]
+        for row in rows:
+            assert codec.compare(row)[0] == describe(row)
+        read = [codec.cells.decode(codec.write(row)[0], bytes) for row in rows * 2]
+        read += map(copy_value, read[:6])
+        assert [*map(describe, read)] == [*map(describe, rows)] * 3
+        objects = [codec.write(it)[2] for it in read]
+        assert len(set[int]().union(*objects)) == sum(map(len, objects))
+
+
+@pytest.mark.parametrize("depth", [17, 64])
+def test_deep_value_needs_no_general_reader(depth: int) -> None:
+    codec, value = Codec(), tuple[Any, ...]()
+    for _ in range(depth - 1):
+        value = (value,)
+    expected = codec.compare(value)
+    with patch.object(cells, "Reader", None):
+        assert codec.read(*codec.write(value)[:2]) == expected
 
 
 def test_common_keys_of_a_table_have_the_sort_keys_of_the_general_path() -> None:
