@@ -17,6 +17,10 @@ rotation, one slow query each. A caller is a client's connection, or a group's o
 **Fast queries do not wait.** Once a caller's method has proved fast, it runs at once, also during a rest. If
 such a query is slow after all, every method must prove itself again. So a rest admits one more at most.
 
+**A busy host makes no query slow.** A query that took long, but used little CPU time, was either preempted or
+has blocked, as on I/O. Preemption hits few calls of a quick method. So such a query is excused if its
+method has been seen to be fast, and none of its latest calls was like that too.
+
 The contention ends when no query is waiting after a rest. A query that has waited reads a later state, which
 is linearizable too. Its owner checks again that the state is readable, and withdraws it if its caller has
 given up.
@@ -44,6 +48,11 @@ _PAUSES_FOR_WRITES: Final = 10
 _PAUSES_FOR_STALL: Final = 20
 #: The former in the first rest of a contention. A garbage collection may have made a fast query look slow.
 _FIRST_PAUSES_FOR_WRITES: Final = 2
+#: A method that took long without computing is suspected of blocking for so many calls, or seconds.
+_SUSPECT_CALLS: Final = 8
+_SUSPECT_SECONDS: Final = 1.0
+#: The seconds for which a reading of the CPU time serves, because each is a system call.
+_READING_SECONDS: Final = 0.001
 
 
 class WriteProgress(NamedTuple):
@@ -89,12 +98,12 @@ class QueryScheduler:
 
     Use it only on that loop; `scheduler_of` returns it. ``is_contended`` is True from a slow query until no
     query is waiting. Meanwhile, the owner of a query asks `may_run` first, and calls `add` if the answer is
-    no. The owner calls `record` after each query that ran while ``is_contended`` was set, or took more than
-    `FAST` seconds of ``time.monotonic``.
+    no. The owner calls `begin` before each query. It calls `end` afterwards if ``is_watching`` is set, or if
+    the query took more than `FAST` seconds.
     """
 
     def __init__(self) -> None:
-        self.is_contended = False
+        self.is_contended = self.is_watching = False
         self.writers: Final = WeakSet[Writer]()
         #: By caller and method, each in the order of their turns. The innermost is an ordered set.
         self._waiting: dict[Hashable, dict[type, OrderedDict[WaitingQuery, None]]] = {}
@@ -104,6 +113,11 @@ class QueryScheduler:
         #: The seconds of the latest queries in close succession, and when the last one ended.
         self._streak = 0.0
         self._streak_end = -inf
+        #: For each method that is suspected of blocking, the calls and the time until that ends.
+        self._suspects: dict[type, tuple[int, float]] = {}
+        self._seen_fast: Final = WeakSet[type]()
+        #: The thread's CPU time, and when it must be read again.
+        self._cpu, self._cpu_until = 0.0, -inf
 
     def may_run(self, caller: Hashable, method: type) -> bool:
         """Return True if this caller's query method has proved fast, and need not wait behind slow ones."""
@@ -127,11 +141,36 @@ class QueryScheduler:
         self._waiting.pop(caller, None)
         self._fast.pop(caller, None)
 
+    def begin(self) -> float:
+        """Note that a query begins, and return ``time.monotonic()``."""
+        if (now := time.monotonic()) > self._cpu_until:
+            self._cpu, self._cpu_until = time.thread_time(), now + _READING_SECONDS
+            self.is_watching = True  # These samples show which methods are fast.
+        return now
+
+    def end(self, caller: Hashable, method: type, seconds: float, calls: int = 1) -> None:
+        """Judge the last of the ``calls`` queries that have run in the ``seconds`` since `begin`."""
+        now = time.monotonic()
+        self._suspects = {key: it for key, it in self._suspects.items() if it[1] > now - seconds}
+        left, until = self._suspects.pop(method, (0, now))
+        if seconds > FAST >= time.thread_time() - self._cpu:
+            self._suspects[method] = _SUSPECT_CALLS, now + _SUSPECT_SECONDS
+            if calls <= left or method not in self._seen_fast:
+                self.record(caller, method, seconds)
+        else:
+            if seconds <= FAST:
+                self._seen_fast.add(method)
+            if calls < left:
+                self._suspects[method] = left - calls, until
+            self.record(caller, method, seconds)
+        self.is_watching = self.is_contended or bool(self._suspects)
+
     def record(self, caller: Hashable, method: type, seconds: float) -> None:
-        """Note the duration of a query that has just ended."""
+        """Note that a query which has just ended is to blame for ``seconds``."""
         if seconds <= FAST:
-            self._slow.discard(method)
-            self._fast.setdefault(caller, set()).add(method)
+            if self.is_contended:
+                self._slow.discard(method)
+                self._fast.setdefault(caller, set()).add(method)
             return
         now = time.monotonic()
         is_in_succession = now - seconds - self._streak_end < seconds
@@ -153,7 +192,7 @@ class QueryScheduler:
     def _start_rest(self, caller: Hashable, seconds: float) -> None:
         for_writes = _PAUSES_FOR_WRITES if self.is_contended else _FIRST_PAUSES_FOR_WRITES
         self._rest = rest = _Rest(caller, seconds * _PAUSE_FRACTION, for_writes, self._progress())
-        self.is_contended = True
+        self.is_contended = self.is_watching = True
         asyncio.get_running_loop().call_later(rest.pause, self._after_pause, rest)
 
     def _progress(self) -> dict[Writer, WriteProgress]:

@@ -22,7 +22,7 @@ class QueryClock:
     def perf_counter(self) -> float:
         return self.seconds
 
-    monotonic = perf_counter
+    monotonic = thread_time = perf_counter
 
 
 CLOCK: Final = QueryClock()
@@ -31,6 +31,7 @@ CLOCK: Final = QueryClock()
 @pytest.fixture(autouse=True)
 def use_query_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{ReadQueue.__module__}.time", CLOCK)
+    monkeypatch.setattr("mosaik.replica.requests.scheduler.time", CLOCK)
 
 
 class ReadHarness:

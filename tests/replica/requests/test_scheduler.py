@@ -2,10 +2,18 @@
 
 import asyncio
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
-from mosaik.replica.requests.scheduler import QueryScheduler, WaitingQuery, WriteProgress
+from mosaik.protocol.calls.results import Pending
+from mosaik.replica.requests.reads import ReadQueue
+from mosaik.replica.requests.scheduler import (
+    QueryScheduler,
+    WaitingQuery,
+    WriteProgress,
+    scheduler_of,
+)
 
 
 class Writer:
@@ -71,3 +79,39 @@ async def test_queries_in_close_succession_count_as_one_slow_query() -> None:
     scheduler.record("a", int, 0.019)
     scheduler.record("a", int, 0.019)
     assert scheduler.is_contended
+
+
+#: The elapsed and the CPU seconds of a query.
+QUICK, STALLED, COMPUTING, IDLE = (1e-5, 1e-5), (0.3, 1e-5), (0.3, 0.1), (5.0, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("calls", "is_slow"),
+    [
+        pytest.param([*[QUICK] * 20, STALLED] * 5, False, id="preempted now and then"),
+        pytest.param([QUICK, STALLED, IDLE, STALLED], False, id="preempted after a long time"),
+        pytest.param([QUICK, STALLED] * 2, True, id="blocking often"),
+        pytest.param([STALLED], True, id="blocking at once"),
+        pytest.param([QUICK, COMPUTING], True, id="computing"),
+    ],
+)
+async def test_a_query_is_not_blamed_for_a_busy_host(
+    monkeypatch: pytest.MonkeyPatch, calls: list[tuple[float, float]], is_slow: bool
+) -> None:
+    spent = [0.0, 0.0]
+
+    def spend(call: tuple[float, float]) -> None:
+        spent[:] = spent[0] + call[0], spent[1] + call[1]
+
+    clock = SimpleNamespace(monotonic=lambda: spent[0], thread_time=lambda: spent[1])
+    for module in ReadQueue.__module__, QueryScheduler.__module__:
+        monkeypatch.setattr(f"{module}.time", clock)
+    loop = asyncio.get_running_loop()
+    reads = ReadQueue(spend, 2.0, loop.call_soon)
+    for call in calls:
+        if call is IDLE:
+            spend(call)
+        else:
+            reads.submit_weak(call, pending := Pending[None](loop=loop), loop.time())
+            assert pending.done()
+    assert scheduler_of(loop).is_contended == is_slow

@@ -153,13 +153,13 @@ class ClientQueries:
             ids, payloads = self._keep_fast(ids, payloads, min_index)
             if not ids:
                 return
-        started = time.monotonic()
+        started = scheduler.begin()
         done = self._outbox.succeed_all(
             ids, self._results(ids, payloads), [applied] * len(ids), self._steps.until, self._latest
         )
-        if (seconds := time.monotonic() - started) > FAST or scheduler.is_contended:
+        if (seconds := time.monotonic() - started) > FAST or scheduler.is_watching:
             # Less than a slice has preceded the last query.
-            scheduler.record(self, self._method_of(payloads[done - 1]), seconds)
+            scheduler.end(self, self._method_of(payloads[done - 1]), seconds, done)
             if seconds > self._group.running.port.settings.election_timeout / 2:
                 self._group.stalled.add(self._instance, ids[done - 1], payloads[done - 1], seconds)
         if done < len(ids):
