@@ -10,8 +10,9 @@ thread is refused a write, or takes a copy and modifies it.
 A pool's thread cannot be told from an unrelated one, so reading alone never fails a command or hook. The
 event loop's thread is known to be unrelated to a hook, so nothing that it does fails one.
 
-A long query reads a fork, but a pool to which it hands work reads the applied state. So if another thread
-has read a newer state than the fork, the query runs again on the event loop, where the state stands still.
+A long query reads a fork, but a pool to which it hands work reads the applied state. So if the query has
+worked with other threads (`cooperation`), and any thread has read a newer state than the fork, the query runs
+again on the event loop, where the state stands still.
 """
 
 from collections.abc import Callable

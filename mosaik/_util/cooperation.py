@@ -1,0 +1,78 @@
+"""Tell whether a thread has worked with other threads: started one, used a pool, or waited for one.
+
+Nothing shows for whom the thread of a pool is working. But the thread that gave it the work has called one of
+a few functions of the standard library. `sys.monitoring` reports the calls of just those, and slows no other
+code. It cannot report functions that are written in C. So it misses a running worker whose work and results
+both pass through nothing but a `SimpleQueue` or a bare lock.
+"""
+
+import sys
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from queue import Queue
+from threading import Condition, Event, Semaphore, Thread, get_ident
+from typing import Any, Final
+
+from mosaik._system.forks import ForkSafeLock
+from mosaik._system.gevent import native_rlock
+
+_FUNCTIONS: Final[tuple[Any, ...]] = (
+    Thread.start,
+    vars(Future)["__init__"],
+    Condition.wait,
+    Event.wait,
+    vars(Queue)["get"],
+    Semaphore.acquire,
+)
+#: The ids that Python does not set aside for debuggers, profilers and the like.
+_TOOL_IDS: Final = (4, 3)
+
+
+class _Cooperation:
+    """Monitors those functions for as long as any thread is watched."""
+
+    def __init__(self) -> None:
+        self._lock: Final = ForkSafeLock(native_rlock)
+        self._tool: int | None = None
+        #: For each watched thread, whether it has called one of the functions.
+        self._threads: Final[dict[int, bool]] = {}
+
+    @contextmanager
+    def watched(self) -> Generator[Callable[[], bool]]:
+        """Yield a function that tells whether this thread may have worked with others within the block."""
+        thread = get_ident()
+        with self._lock:
+            if self._tool is None:
+                self._start()
+            self._threads[thread] = self._tool is None  # Without monitoring, assume that it has.
+        try:
+            yield lambda: self._threads[thread]
+        finally:
+            with self._lock:
+                del self._threads[thread]
+                if not self._threads and self._tool is not None:
+                    self._monitor(self._tool, sys.monitoring.events.NO_EVENTS)
+                    sys.monitoring.free_tool_id(self._tool)
+                    self._tool = None
+
+    def _start(self) -> None:
+        for tool in _TOOL_IDS:
+            with suppress(ValueError):  # Another tool has that id.
+                sys.monitoring.use_tool_id(tool, "mosaik")
+                self._tool = tool
+                sys.monitoring.register_callback(tool, sys.monitoring.events.PY_START, self._note)
+                self._monitor(tool, sys.monitoring.events.PY_START)
+                return
+
+    def _monitor(self, tool: int, events: int) -> None:
+        for function in _FUNCTIONS:
+            if hasattr(function, "__code__"):  # gevent replaces some with compiled ones.
+                sys.monitoring.set_local_events(tool, function.__code__, events)
+
+    def _note(self, *_: object) -> None:
+        if (thread := get_ident()) in self._threads:
+            self._threads[thread] = True
+
+
+cooperation: Final = _Cooperation()
