@@ -59,7 +59,7 @@ def main(arguments: Sequence[str]) -> int:
         "--postgres",
         default=os.environ.get("MOSAIK_TEST_POSTGRES_URL"),
         metavar="URL",
-        help="a server for `postgres-seq-put` (default: $MOSAIK_TEST_POSTGRES_URL)",
+        help="a server for `postgres-seq-put` and `count-vs-postgres` (default: $MOSAIK_TEST_POSTGRES_URL)",
     )
     parser.add_argument(
         "--against",
@@ -243,11 +243,13 @@ def _core(options: argparse.Namespace) -> Report:
 
 
 def _features(options: argparse.Namespace) -> Report:
+    from bench.features.catalogue import POSTGRES_VARIABLE
     from bench.features.compare import run
     from mosaik.cli.node.run import run_async
 
     if options.write and (options.features != ["*"] or options.profile):
         raise SystemExit("--write replaces the whole table, so leave out --features and --profile")
+    os.environ[POSTGRES_VARIABLE] = options.postgres or ""
     return run_async(
         run(options.features, runs=options.runs, commit=options.against, profile=options.profile)
     )

@@ -24,6 +24,7 @@ from bench.core import compare as core
 from bench.core import systems as core_systems
 from bench.core import trio
 from bench.features import compare as features
+from bench.features.catalogue import POSTGRES_VARIABLE, SUITES
 from bench.features.row import Row
 from bench.features.tables import summary as feature_summary
 from bench.features.tables import tables as feature_tables
@@ -40,6 +41,8 @@ from bench.overload.producers import NUMBERS_PER_SOURCE
 from bench.processes import ClientFailed, NotRun
 from bench.report import ROOT, Report
 from tests.platforms import needs_linux, needs_posix
+
+SERVER = os.environ.get("MOSAIK_TEST_POSTGRES_URL", "")
 
 
 async def test_alternate_reverses_every_other_round_and_keeps_results_with_their_side() -> None:
@@ -336,6 +339,25 @@ async def test_overload_part_reports_failed_row_and_measures_the_next(
 async def test_overload_part_passes_its_audit_after_a_short_flood() -> None:
     report = await overload.run("sqlite", ["paced-feed/follower/slow"], seconds=3, commit=None)
     assert not report.has_failed, report.text
+
+
+@needs_linux("/proc")
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize("kind", ["dataclass", "pydantic"])
+async def test_rows_of_jobs_agree_with_their_baselines(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from bench.features.worker import Worker  # Windows cannot import it.
+
+    monkeypatch.setenv(POSTGRES_VARIABLE, SERVER)
+    monkeypatch.setitem(SUITES, "jobs", ("jobs:rows", kind, 1000))
+    measured = features.measure("jobs", [Worker("jobs", ["*"]).answer], runs=1, profile=False)
+    *plain, postgres = [it async for it in measured]
+    assert [(it.problem, bool(it.ratio)) for it in plain] == [("", True)] * 4
+    if postgres.problem.startswith("not run"):
+        pytest.skip(postgres.problem)
+    assert (postgres.problem, postgres.baseline) == ("", "PostgreSQL")
 
 
 @needs_posix("resource")

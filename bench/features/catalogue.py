@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import Final
 
+#: The variable of the environment that gives the workers the URL of a PostgreSQL server.
+POSTGRES_VARIABLE: Final = "BENCH_POSTGRES_URL"
 #: Each suite's function in `bench.features.suites`, and its arguments. Only a worker imports the
 #: function, so an earlier commit that cannot define one suite's machine still runs the others.
 SUITES: Final[dict[str, tuple[str, *tuple[object, ...]]]] = {
@@ -15,6 +17,10 @@ SUITES: Final[dict[str, tuple[str, *tuple[object, ...]]]] = {
     "records-pydantic-100k": ("records:rows", "pydantic", 100_000),
     "records-nested-1k": ("records:rows", "nested", 1000),
     "records-on-disk-100k": ("records:rows", "dataclass", 100_000, "file"),
+    "jobs-dataclass-8k": ("jobs:rows", "dataclass", 8000),
+    "jobs-dataclass-200k": ("jobs:rows", "dataclass", 200_000),
+    "jobs-pydantic-8k": ("jobs:rows", "pydantic", 8000),
+    "jobs-pydantic-200k": ("jobs:rows", "pydantic", 200_000),
     "shapes": ("shapes:rows",),
     "indexes": ("indexes:in_group",),
     "path-indexes": ("path_indexes:rows",),

@@ -13,6 +13,7 @@ from typing import Final
 from uuid import uuid4
 
 from bench.features.member import KEY, NETWORK
+from bench.processes import NotRun
 from mosaik.testing import free_ports
 
 _servers: Final[set[int]] = set()
@@ -78,6 +79,19 @@ async def serving(server: asyncio.subprocess.Process, address: str) -> AsyncGene
         with suppress(ProcessLookupError):
             server.terminate()
         await server.wait()
+
+
+@contextmanager
+def counting_backend(pid: int, database: str) -> Generator[None]:
+    """Count the CPU time of the PostgreSQL process that serves a connection, or raise `NotRun`."""
+    title = Path(f"/proc/{pid}/cmdline")
+    if not (title.exists() and database.encode() in title.read_bytes()):
+        raise NotRun("PostgreSQL's CPU time is unknown; run it on this host, outside a container")
+    _servers.add(pid)
+    try:
+        yield
+    finally:
+        _servers.discard(pid)
 
 
 async def _is_listening(address: str) -> bool:
