@@ -53,8 +53,21 @@ def rough_size(atoms: Sequence[Any]) -> int:
     """Return the rough size of encoded atoms. Anything else among them counts as one byte."""
     size = len(atoms)
     for atom in atoms:  # This is faster than `length_hint`, which is slow for a number.
-        if type(atom) in TEXTS:
+        if (cls := type(atom)) is str or (cls is not int and cls in TEXTS):  # pyright: ignore[reportUnknownVariableType]
             size += len(atom)
+    return size
+
+
+def size_if_atoms(parts: Sequence[Any]) -> int | None:
+    """Return `rough_size` if all parts are atoms, and otherwise None. It takes one pass for both."""
+    size = len(parts)
+    for part in parts:
+        if (cls := type(part)) is int:  # pyright: ignore[reportUnknownVariableType]
+            continue
+        if cls is str or cls is bytes:
+            size += len(part)
+        elif cls not in ATOMS:
+            return None
     return size
 
 

@@ -68,6 +68,10 @@ class Meter:
             require_room(self._classes, self._value, self.limit, self._counted // _TOKENS_PER_STEP)
         self._check()
 
+    def size_of(self, tokens: list[Any]) -> int:
+        """Return at least the rough size of all the tokens, without counting any of them again."""
+        return self._size + rough_size(tokens[self._counted :] if self._counted else tokens)
+
 
 def require_room(classes: Classes, value: Any, limit: float, steps: float) -> None:
     """Raise `FrameTooLarge` if about ``steps`` objects of a value show that it exceeds ``limit`` bytes."""

@@ -1,16 +1,21 @@
 """Values that are encoded together must get the cells, headers and identities that each gets alone."""
 
+from collections import deque
+from contextlib import nullcontext
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.machines.machine.cells import CellCodec
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
+from mosaik.state_machine.values.plans import PlannedWriter, Unplanned
 from tests.state_machine.values import timed_records
 from tests.state_machine.values.everyday import Node, Plan
 
@@ -23,16 +28,21 @@ class Order:
     tags: Any = field(default_factory=list)
 
 
+def refuse(*_):
+    raise Unplanned
+
+
 def compare(values, omitted=()):
     """Return the number of values that were encoded together."""
     classes = Classes((Order, Node, *timed_records.TYPES))
     classes.omitted.update(omitted)
-    codec, count = CellCodec(classes), 0
+    codec, plain, count = CellCodec(classes), CellCodec(classes), 0
     for group, cells, headers in codec.encode_alike(values, lambda: None):
         for at, position in enumerate(group.positions):
             objects = [column[at] for column in group.objects]
             if len({*objects}) == len(objects):
-                cell, expected, identities = codec.encode(values[position], "it", lambda: None)
+                with patch.object(PlannedWriter, "write", refuse):
+                    cell, expected, identities = plain.encode(values[position], "it", lambda: None)
                 assert (cells[at], [*headers], {*objects}) == (cell, [*expected], {*identities})
                 count += 1
     return count
@@ -87,3 +97,74 @@ def test_unusual_values_are_left_out_and_the_others_are_not(kind):
 
 def test_record_with_a_retired_field_is_left_out():
     assert compare(orders(), {Order: {"total": ANY_VALUE}}) == 0
+
+
+def varied(random):
+    """Return a record whose containers of atoms have any length. Its other parts have a few structures."""
+    atoms = [0, True, 1.5, None, "a", "\ud800", b"a", 2**70]
+    items = [random.choice(atoms) for _ in range(random.randrange(20))]
+    paid = datetime(2026, 1, 2, 3, 4, 5, random.randrange(2), UTC, fold=random.randrange(2))
+    payload = {f"k{at}": it for at, it in enumerate(items[random.randrange(3) :])}
+    tags = [Order(payload, paid=paid)] if random.randrange(2) else items
+    return Order(tuple(items[:3]), random.choice([*Plan]), random.choice([paid, None]), tags)
+
+
+def test_containers_of_atoms_are_encoded_together_whatever_their_lengths():
+    random = Random(1)
+    assert compare([varied(random) for _ in range(256)]) > 200
+    for container in list, tuple, deque, dict.fromkeys:
+        assert compare([container(range(n % 50)) for n in range(100)]) == 100
+
+
+def written(value, *, is_planned):
+    codec = CellCodec(Classes((Order, Node, *timed_records.TYPES)))
+    with nullcontext() if is_planned else patch.object(PlannedWriter, "write", refuse):
+        try:
+            cell, headers, objects = codec.encode(value, "it", lambda: None)
+        except CodecError as error:
+            return str(error)
+    return cell, [*headers], {*objects}
+
+
+def assert_written_as_by_the_general_writer(value):
+    is_same = written(value, is_planned=True) == written(value, is_planned=False)
+    assert is_same  # pytest would be slow to explain a difference.
+
+
+@pytest.mark.parametrize("seeds", [2, pytest.param(60, marks=pytest.mark.slow)])
+def test_long_containers_get_the_cells_of_the_general_writer(seeds):
+    for random in map(Random, range(seeds)):
+        kinds = [1, (), *(timed_records.random_record(random) for _ in range(3))]
+        items = [
+            varied(random) if random.randrange(3) else deepcopy(random.choice(kinds))
+            for _ in range(random.choice([64, 257, 400]))
+        ]
+        container = random.choice([list, tuple, deque, lambda it: dict(enumerate(it))])
+        assert_written_as_by_the_general_writer(Order(tags=container(items)))
+
+
+@pytest.mark.parametrize(("one", "other"), [(0, 1), (0, 50), (1, 50), (49, 50), (50, 290)])
+def test_object_that_two_items_share_stays_shared(one, other):
+    items = [Order(tags=[n]) for n in range(300)]
+    items[one].tags = items[other].tags
+    assert_written_as_by_the_general_writer(items)
+
+
+@pytest.mark.parametrize("kind", UNUSUAL)
+def test_long_list_of_unusual_values_gets_the_cell_or_the_error_of_the_general_writer(kind):
+    assert_written_as_by_the_general_writer([*orders(50), *(UNUSUAL[kind]() for _ in range(20))])
+
+
+def test_items_of_a_long_list_need_no_walk():
+    items = [Order(n, tags=[n] * (n % 9)) for n in range(256)]
+    with patch.object(
+        PlannedWriter, "_write", autospec=True, side_effect=PlannedWriter._write
+    ) as write:
+        written(items, is_planned=True)
+    assert write.call_count < 10
+
+
+def test_long_list_that_repeats_a_text_is_refused_before_it_is_built():
+    items = [Order(tags=["a" * 500] * (n % 9)) for n in range(1000)]
+    with patch("mosaik.machines.machine.cells.pack", None), pytest.raises(FrameTooLarge):
+        CellCodec(Classes([Order])).encode(items, "it", lambda: None, 100_000)

@@ -5,7 +5,7 @@ which has one item of each kind.
 """
 
 from collections.abc import Callable, Hashable, Mapping
-from itertools import compress, count
+from itertools import compress, count, product
 from typing import Any, Final
 
 from mosaik.machines.machine.checks.stored import Stored
@@ -46,7 +46,8 @@ class Condensed:
         longest: int,
         header_of: Callable[[bytes], Header],
     ) -> None:
-        if tokens[-1] is not None:
+        self._is_flat: Final = tokens[-1] is not None
+        if self._is_flat:
             tokens = [[len(tokens) - 1, tokens[-1]], *tokens]
         self._tokens: Final = tokens
         self._longest: Final = longest
@@ -92,7 +93,7 @@ class Condensed:
                     number = -1
                 at += 1
                 inner, atoms = headers[number], kinds[at : at + length]
-                if list in atoms:
+                if not self._is_flat and list in atoms:
                     stack.append((parts, size, header))
                     parts, size, header = [], length, inner
                     continue
@@ -130,5 +131,14 @@ def _merged(container: str, parts: list[Any]) -> tuple[Any, ...]:
     option = [parts.pop()] if container in _WITH_OPTION else []
     if container in MAPPINGS:
         half = len(parts) // 2
-        return frozenset(zip(parts[:half], parts[half:], strict=True)), *option
-    return frozenset(parts), *option
+        keys, values = parts[:half], parts[half:]
+        if len(kinds := _distinct(keys)) == 1:  # This saves making a pair for each item.
+            return frozenset(product(kinds, _distinct(values))), *option
+        return frozenset(zip(keys, values, strict=True)), *option
+    return _distinct(parts), *option
+
+
+def _distinct(kinds: list[Any]) -> frozenset[Any]:
+    # Counting an object that is repeated is several times as fast as hashing it.
+    is_uniform = kinds and kinds[0] is kinds[-1] and kinds.count(kinds[0]) == len(kinds)
+    return frozenset(kinds[:1] if is_uniform else kinds)
