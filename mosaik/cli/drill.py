@@ -187,7 +187,10 @@ def _isolate(config: Config, directory: Path, machine: str | None) -> Config:
             allow_group_access=config.network.allow_group_access,
         ),
         storage=StorageSection(
-            url=_STORE, rows=config.storage.rows, row_memory=config.storage.row_memory
+            url=_STORE,
+            rows=config.storage.rows,
+            row_memory=config.storage.row_memory,
+            row_cache=config.storage.row_cache,
         ),
         snapshots=SnapshotsSection(enabled=False),
         group=replace(config.group, machine=machine or config.group.machine, ticket_file=None),

@@ -108,6 +108,7 @@ def test_node_refuses_its_variable_unless_it_gets_the_argument(
         ("MOSAIK_KEEP", lambda it: it.with_snapshots(SnapshotPolicy(keep=3))),
         ("MOSAIK_RETENTION", lambda it: it.with_backup(None, retention=3)),
         ("MOSAIK_ROW_MEMORY", lambda it: it.with_row_storage("memory")),
+        ("MOSAIK_ROW_CACHE", lambda it: it.with_row_storage("memory")),
         ("MOSAIK_ISSUER_KEYS", lambda it: it.require_ticket(Jwt.with_key(Hs256.random()))),
     ],
 )

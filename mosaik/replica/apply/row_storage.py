@@ -3,18 +3,20 @@
 from collections.abc import Iterator
 from typing import Literal, NamedTuple, Protocol
 
-from mosaik.config import DEFAULT_ROW_MEMORY
+from mosaik.config import DEFAULT_ROW_CACHE, DEFAULT_ROW_MEMORY
 from mosaik.primitives.page_file import PageFile
 
 
 class RowStorage(NamedTuple):
-    """Whether a `Machine`'s rows are kept in memory or in a file, and how many bytes of a file are cached.
+    """Whether a `Machine`'s rows are kept in memory or in a file, and how many bytes are cached.
 
-    These are the settings ``rows`` and ``row_memory`` in the ``[storage]`` section of the configuration.
+    These are the settings ``rows``, ``row_memory`` and ``row_cache`` in the ``[storage]`` section of the
+    configuration.
     """
 
     kind: Literal["memory", "file"] = "memory"
     memory: int = DEFAULT_ROW_MEMORY
+    cache: int = DEFAULT_ROW_CACHE
 
 
 class Paging(Protocol):
@@ -23,6 +25,10 @@ class Paging(Protocol):
     A checkpoint is like a snapshot, but refers to the pages instead of copying the rows. Those pages are not
     overwritten while the objects in the checkpoint's ``pins`` list exist.
     """
+
+    def limit_cache(self, size: int) -> None:
+        """Cache ``size`` bytes of decoded values while all rows are in memory. Call this before the start."""
+        ...
 
     def use(self, file: PageFile | None, memory: int) -> None:
         """From the next reset or restore on, keep the rows in ``file``, with at most ``memory`` bytes cached.

@@ -23,11 +23,16 @@ class RunnerPaging:
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
+        self._decoded_in_memory: int | None = None
+
+    def limit_cache(self, size: int) -> None:
+        # Queries and commands have a cache each.
+        self._runner.decoded_limit = self._decoded_in_memory = 2 * size
 
     def use(self, file: PageFile | None, memory: int) -> None:
         decoded = int(memory * _DECODED_SHARE)
         self._runner.next_pool = None if file is None else PagePool(file, memory - decoded)
-        self._runner.decoded_limit = None if file is None else decoded
+        self._runner.decoded_limit = self._decoded_in_memory if file is None else decoded
 
     def checkpoint(self, pins: list[object]) -> Iterator[bytes]:
         fork = self._runner.rows.fork()
