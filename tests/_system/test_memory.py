@@ -1,7 +1,9 @@
 """The limits of memory, read from imitations of the kernel's files."""
 
+import mmap
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -85,3 +87,24 @@ name, size, used = memory_limits()[-1]
 assert (name, size) == ("address space", 4 << 30) and used > 1 << 30
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_private_bytes_leave_out_mapped_files(tmp_path: Path) -> None:
+    (tmp_path / "self").mkdir()
+    (tmp_path / "self/statm").write_text("900 500 200 1 0 400 0\n")
+    assert memory.private_bytes() == 300 * mmap.PAGESIZE
+
+
+def test_touched_bytes_count_only_for_the_thread_that_touched_them() -> None:
+    def touch() -> int:
+        before = memory.touched_bytes() or 0
+        for _ in range(16):  # Each is too small for a huge page.
+            with mmap.mmap(-1, 1 << 20) as pages:
+                pages.write(bytes(1 << 20))
+        return (memory.touched_bytes() or 0) - before
+
+    if (before := memory.touched_bytes()) is None:
+        pytest.skip("this kernel counts no page faults")
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(touch).result() >= 16 << 20
+    assert (memory.touched_bytes() or 0) - before < 8 << 20

@@ -51,7 +51,7 @@ TABLES: Final[Mapping[str, Mapping[str, Sequence[str]]]] = {
         "queries": (
             "replica.requests.long_queries:MAX_RUNNING",
             "replica.requests.hoarding:ITEMS_PER_SECOND",
-            "replica.requests.hoarding:OBJECTS_PER_SECOND",
+            "replica.requests.hoarding:BYTES_PER_SECOND",
         ),
         "values": (
             "machines.schema.calls.values:RECORD_VALUES",
