@@ -53,7 +53,7 @@ def rough_size(atoms: Sequence[Any]) -> int:
     """Return the rough size of encoded atoms. Anything else among them counts as one byte."""
     size = len(atoms)
     for atom in atoms:  # This is faster than `length_hint`, which is slow for a number.
-        if (cls := type(atom)) is str or (cls is not int and cls in TEXTS):  # pyright: ignore[reportUnknownVariableType]
+        if type(atom) in TEXTS:
             size += len(atom)
     return size
 

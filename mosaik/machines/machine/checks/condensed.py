@@ -18,6 +18,8 @@ _CONTAINERS: Final = frozenset[str]().union(*CONTAINERS.values())
 _WITH_OPTION: Final = ("deque", "defaultdict")
 #: Hashing a kind recurses once for each level.
 _MAX_DEPTH: Final = 32
+#: Fewer items are walked faster than they are compared.
+_MANY_ITEMS: Final = 16
 
 
 def longest_tuple(schema: Schema) -> int:
@@ -100,6 +102,24 @@ class Condensed:
                 at += length
                 is_long = inner[1] and length > longest
                 parts.append((inner[0], *(_merged(inner[1], atoms) if is_long else atoms)))
+                # The second item of a list, or the second value of a dict, may show what the others are like.
+                if size > _MANY_ITEMS and len(parts) in (2, size // 2 + 2):
+                    # The last part is left out, because it may be an option.
+                    repeats = size - len(parts) - 1
+                    if self._is_repeated(at - length - 1, length + 1, repeats):
+                        parts += parts[-1:] * repeats
+                        at += repeats * (length + 1)
+
+    def _is_repeated(self, start: int, length: int, times: int) -> bool:
+        """Return True if the `length` tokens at `start`, a header and atoms, recur so many `times`."""
+        end = start + length * (times + 1)
+        header, kinds = self._tokens[start], self._kinds[start:end]
+        # A header that is given by its id is new each time.
+        if type(header[1]) is not int or len(kinds) < end - start:
+            return False
+        if kinds != kinds[:length] * (times + 1):
+            return False
+        return self._tokens[start:end:length].count(header) > times
 
     def example(self) -> Any:
         """Return a small parsed value of the same kind."""

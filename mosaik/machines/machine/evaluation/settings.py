@@ -26,6 +26,8 @@ class SettingsGuard:
         self._expected: dict[str, Any] = {}
 
     def begin(self) -> None:
+        if len(self._expected) == 1 and self._entries == self._expected:  # See `undo`.
+            return
         # Remove any entry with the name of a declared attribute. Otherwise `undo` could not detect that a
         # command assigns the same object to that entry again.
         for name in self._entries.copy():
@@ -42,6 +44,9 @@ class SettingsGuard:
 
     def undo(self) -> list[str]:
         """Revert the assignments since `begin`, and return their names."""
+        # Without settings, the only entry is the machine's `Runner`, which equals nothing but itself.
+        if len(self._expected) == 1 and self._entries == self._expected:
+            return []
         entries, expected = self._entries.copy(), self._expected
         names: list[str] = []
         for name, value in entries.items():
