@@ -10,7 +10,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import partial
 from random import Random
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 from unittest.mock import patch
 
 import pydantic
@@ -233,6 +233,17 @@ def test_rows_of_one_structure_are_read_and_copied_exactly_and_share_nothing(see
         assert [*map(describe, read)] == [*map(describe, rows)] * 3
         objects = [codec.write(it)[2] for it in read]
         assert len(set[int]().union(*objects)) == sum(map(len, objects))
+
+
+@pytest.mark.parametrize("cls", [Base, WithDefault])
+def test_flat_records_are_read_together_only_if_all_are_alike(cls: type[Base]) -> None:
+    codec, atoms = Codec(*TYPES, Base), [0, False, -0.0, None, "\ud800", b"a", 2**70]
+    rows = [*map(cast("Any", cls), atoms)]
+    expected, alike = [codec.compare(it)[0] for it in rows], [codec.write(it)[0] for it in rows]
+    assert [*map(describe, codec.cells.decode_flat(alike) or ())] == expected
+    for other in 1, "text", None, alike[0][1:], codec.write(Order())[0], codec.write(Price(1))[0]:
+        assert codec.cells.decode_flat([*alike, other]) is None
+        assert codec.cells.decode_flat([other, *alike]) is None
 
 
 @pytest.mark.parametrize("depth", [17, 64])

@@ -97,15 +97,17 @@ class PagedCollection(Collection):
         self, low: Any = None, high: Any = None, *, reverse: bool = False
     ) -> Iterator[Columns]:
         """Yield the rows in a range, finding each page anew, since any write may split a page."""
-        bounds, step = self._bounds, -1 if reverse else 1
+        bounds = self._bounds
         for done in count():
             first = 0 if low is None else bisect_right(bounds, low)
             last = len(bounds) if high is None else bisect_left(bounds, high)
             read = self._pool.load if done < _KEPT_BY_SCAN else self._pool.peek
             columns = read(self.pages[last if reverse else first])
             start = 0 if low is None else bisect_left(columns[0], low)
-            stop = None if high is None else bisect_left(columns[0], high)
-            sort_keys, keys, values = (column[start:stop][::step] for column in columns)
+            part = slice(start, None if high is None else bisect_left(columns[0], high))
+            sort_keys, keys, values = columns[0][part], columns[1][part], columns[2][part]
+            if reverse:
+                sort_keys, keys, values = sort_keys[::-1], keys[::-1], values[::-1]
             if first < last:
                 low, high = (low, bounds[last - 1]) if reverse else (bounds[first], high)
             if sort_keys:
