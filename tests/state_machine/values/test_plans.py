@@ -214,7 +214,9 @@ def _row(structure: Random, atoms: Random, depth: int = 3) -> Any:
             ]
         )
     parts = [_row(structure, atoms, depth - 1) for _ in range(structure.randrange(4))]
-    keys = atoms.sample(structure.choice([[1, "1", None], [(1,), Plan.FREE, 1]]), len(parts))
+    keys = atoms.sample(
+        structure.choice([["a", "b", "c"], [1, "1", None], [(1,), Plan.FREE, 1]]), len(parts)
+    )
     containers = [parts, tuple(parts), dict(zip(keys, parts, strict=True)), {*keys}]
     return structure.choice(
         [*containers, Order(parts), Point(parts), timed_records.Visit(at=parts)]
@@ -244,6 +246,16 @@ def test_flat_records_are_read_together_only_if_all_are_alike(cls: type[Base]) -
     for other in 1, "text", None, alike[0][1:], codec.write(Order())[0], codec.write(Price(1))[0]:
         assert codec.cells.decode_flat([*alike, other]) is None
         assert codec.cells.decode_flat([other, *alike]) is None
+
+
+def test_rows_share_the_keys_of_their_dicts_only_if_those_are_the_same_texts() -> None:
+    codec = Codec()
+    for key in "first", "other", 1, True, 1.0:
+        assert codec.compare([{key: 0}])[0] == describe([{key: 0}])
+    [(one,)], [(other,)] = (
+        codec.cells.decode(codec.write([{"first": it}])[0], bytes) for it in (1, 2)
+    )
+    assert one is other
 
 
 @pytest.mark.parametrize("depth", [17, 64])
