@@ -16,6 +16,7 @@ from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.machines.machine.cells import CellCodec
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.plans import PlannedWriter, Unplanned
+from mosaik.state_machine.values.stream import pack, unpack
 from tests.state_machine.values import timed_records
 from tests.state_machine.values.everyday import Node, Plan
 
@@ -168,3 +169,13 @@ def test_long_list_that_repeats_a_text_is_refused_before_it_is_built():
     items = [Order(tags=["a" * 500] * (n % 9)) for n in range(1000)]
     with patch("mosaik.machines.machine.cells.pack", None), pytest.raises(FrameTooLarge):
         CellCodec(Classes([Order])).encode(items, "it", lambda: None, 100_000)
+
+
+@pytest.mark.parametrize("count", [3, 100])
+def test_dict_is_read_in_order_unless_its_keys_have_become_equal(count):
+    codec, value = CellCodec(Classes(())), {count - n: str(n) for n in range(count)}
+    cell, (header,), _ = codec.encode(value, "it", lambda: None)
+    assert [*codec.decode(cell, lambda _: header).items()] == [*value.items()]
+    first, _, *rest = unpack(cell)
+    with pytest.raises(CodecError, match="are equal now"):
+        codec.decode(pack([first, float(first), *rest]), lambda _: header)
