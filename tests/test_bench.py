@@ -215,6 +215,7 @@ async def test_bank_passes_audit_after_conflicting_transfers_and_busy_reads(name
     assert len(results.rows) == 2 + SYSTEMS[name].has_synchronous_client
 
 
+@pytest.mark.slow
 def test_readme_chart_shows_the_recorded_results(tmp_path: Path) -> None:
     """If this fails after ``make bench`` has updated its table, run ``python -m bench.summary``."""
     summary.draw(fresh := tmp_path / "summary.svg")
@@ -360,6 +361,7 @@ async def test_rows_of_jobs_agree_with_their_baselines(
     assert (postgres.problem, postgres.baseline) == ("", "PostgreSQL")
 
 
+@pytest.mark.slow
 @needs_posix("resource")
 @pytest.mark.real_time
 async def test_features_part_times_a_row_and_reports_those_that_it_cannot_time() -> None:

@@ -37,6 +37,7 @@ async def define_and_add(network: Network, factor: int) -> tuple[Any, int]:
     return group, (await group.execute(tally.add())).result
 
 
+@pytest.mark.slow
 async def test_redefined_machine_is_refused_until_the_group_is_closed(tmp_path: Path) -> None:
     async with Network("cell", data_dir=tmp_path) as network:
         old, _ = await define_and_add(network, 1)
@@ -47,6 +48,7 @@ async def test_redefined_machine_is_refused_until_the_group_is_closed(tmp_path: 
         assert result == 20
 
 
+@pytest.mark.slow
 async def test_data_directory_is_refused_until_its_node_is_closed(tmp_path: Path) -> None:
     async with Network("cell", data_dir=tmp_path) as old:
         _group = await define_and_add(old, 1)

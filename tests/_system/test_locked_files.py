@@ -62,7 +62,7 @@ def test_file_of_a_killed_writer_is_unlocked_although_its_child_lives(
         assert file.is_locked() == bool(bug)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "bug",
     [

@@ -77,6 +77,7 @@ def test_machine_counts_what_the_kernel_can_reclaim_as_available(tmp_path: Path)
     assert (machine.name, machine.used) == ("machine", machine.size - 102_400)
 
 
+@pytest.mark.slow
 def test_limit_on_the_address_space_is_compared_with_the_mapped_size() -> None:
     program = """
 import mmap, resource

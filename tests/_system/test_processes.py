@@ -92,6 +92,7 @@ async def test_child_exits_when_its_parent_is_killed(server: socket.socket, setu
     await parent.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["terminate", "kill", "close", "owner is killed"])
 async def test_process_tree_ends_its_grandchild(server: socket.socket, how: str) -> None:
     # On POSIX, the grandchild leaves the command's process group.

@@ -131,6 +131,7 @@ def test_unusual_name_is_accepted(path: str) -> None:
     assert Network("app", data_dir=path).data_dir == Path(path).absolute()
 
 
+@pytest.mark.slow_variants
 @needs_posix("Windows has no such names")
 @pytest.mark.parametrize("path", ["~/app", "$HOME/app", '"/app"', "app\r"])
 async def test_directory_is_accepted_once_it_holds_the_data_of_a_node(path: str) -> None:
@@ -203,6 +204,7 @@ def secrets() -> dict[str, tuple[str, str]]:
     }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", secrets())
 def test_secret_in_place_of_a_path_is_in_no_exception(kind: str) -> None:
     secret, part = secrets()[kind]

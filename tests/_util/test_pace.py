@@ -128,6 +128,7 @@ def test_does_not_take_a_pause_for_a_longer_round_trip(monkeypatch: pytest.Monke
     assert max(sender.limits) < 300
 
 
+@pytest.mark.slow
 def test_opens_slowly_for_quick_commands_between_slow_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     sender = (model := Model(monkeypatch, 0.005)).flood()
     model.run(2)

@@ -128,6 +128,7 @@ async def test_error_after_the_timeout_names_the_holder_and_the_remedy(tmp_path:
             await node(tmp_path, 0.2).start()
 
 
+@pytest.mark.slow
 async def test_timeout_of_zero_makes_one_attempt(tmp_path: Path, refusals: list[str]) -> None:
     config = Config.load(environ={"MOSAIK_NETWORK__PREDECESSOR_TIMEOUT": "0"})
     with holding(tmp_path / "lock"), pytest.raises(ConfigError, match="in use"):
@@ -141,6 +142,7 @@ def test_invalid_timeout_is_refused(tmp_path: Path, timeout: Any) -> None:
         node(tmp_path, timeout)
 
 
+@pytest.mark.slow
 async def test_store_gets_no_new_deadline(
     members: Members, tmp_path: Path, refusals: list[str]
 ) -> None:
@@ -154,6 +156,7 @@ async def test_store_gets_no_new_deadline(
     assert len(refusals) == 1
 
 
+@pytest.mark.slow
 async def test_node_closes_while_its_group_waits(
     members: Members, tmp_path: Path, refusals: list[str]
 ) -> None:
@@ -164,6 +167,7 @@ async def test_node_closes_while_its_group_waits(
             await member.stop()
 
 
+@pytest.mark.slow
 async def test_cancelled_wait_releases_the_directory(tmp_path: Path, refusals: list[str]) -> None:
     (port,) = free_ports(1)
     with holding(port):
@@ -198,6 +202,7 @@ async def test_start_cancelled_while_it_takes_the_lock_releases_it(
     Identity.in_directory(tmp_path).close()
 
 
+@pytest.mark.slow
 async def test_close_ends_the_wait(tmp_path: Path, refusals: list[str]) -> None:
     with holding(tmp_path / "lock"):
         network = node(tmp_path)
@@ -218,6 +223,7 @@ async def test_close_during_the_last_step_of_the_start_releases_the_directory(
     Identity.in_directory(tmp_path).close()
 
 
+@pytest.mark.slow
 async def test_blocking_node_waits(tmp_path: Path, refusals: list[str]) -> None:
     with holding(tmp_path / "lock") as predecessor:
         network = blocking.Network("test", data_dir=tmp_path, predecessor_timeout=FOREVER)
@@ -256,6 +262,7 @@ async def race(directory: Path, monkeypatch: pytest.MonkeyPatch) -> int:
     return results.count(None)
 
 
+@pytest.mark.slow
 async def test_only_one_of_two_waiters_starts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -276,6 +283,7 @@ async def test_port_of_this_process_is_not_waited_for(tmp_path: Path) -> None:
             await network.start()
 
 
+@pytest.mark.slow
 @needs_linux("/proc")
 async def test_port_holder_is_the_one_with_the_same_address(tmp_path: Path) -> None:
     (port,) = free_ports(1)
@@ -285,6 +293,7 @@ async def test_port_holder_is_the_one_with_the_same_address(tmp_path: Path) -> N
             await network.start()
 
 
+@pytest.mark.slow
 @needs_linux("/proc")
 @pytest.mark.parametrize("note", [os.getpid, os.getppid, str], ids=["own", "parent", "empty"])
 async def test_misleading_id_in_the_lock_file_is_ignored(tmp_path: Path, note: Any) -> None:

@@ -67,7 +67,7 @@ async def count(number: int) -> int:
         return int(await group.query(Counter.Value()))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [["all"], ["0", "1"]])
 async def test_one_restore_brings_back_every_durable_group(names: list[str]) -> None:
     await put_back(*names)
@@ -93,6 +93,7 @@ async def test_group_that_was_not_restored_starts_empty_when_told_to() -> None:
     assert await count(1) == 0
 
 
+@pytest.mark.slow
 async def test_restore_never_overwrites_a_group() -> None:
     with pytest.raises(ConfigError, match="one backup of each group"):
         await put_back("0", "all")

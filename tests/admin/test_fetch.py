@@ -136,7 +136,7 @@ def shipped(history: History, tmp_path: Path) -> Shipped:
     return Shipped(history, tmp_path)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("note", [8, 1, 5])
 async def test_node_starts_at_an_index_or_a_time(shipped: Shipped, note: int) -> None:
     await shipped.fill()
@@ -144,6 +144,7 @@ async def test_node_starts_at_an_index_or_a_time(shipped: Shipped, note: int) ->
     assert await shipped.restore(shipped.time(note)) == note
 
 
+@pytest.mark.slow
 async def test_restore_without_a_point_reaches_the_end_and_reports_it(shipped: Shipped) -> None:
     await shipped.fill()
     assert await shipped.restore() == 12
@@ -235,6 +236,7 @@ def list_stale_once(monkeypatch: pytest.MonkeyPatch, objects: list[BackupObject]
     monkeypatch.setattr(Bucket, "list_with_end", list_with_end)
 
 
+@pytest.mark.slow
 async def test_bucket_is_listed_again_if_a_merge_removes_an_object(
     shipped: Shipped, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -244,6 +246,7 @@ async def test_bucket_is_listed_again_if_a_merge_removes_an_object(
     assert shipped.fetch() == 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("note", [None, 3])
 async def test_restore_from_a_short_listing_is_refused_unless_it_is_accepted(
     shipped: Shipped,
@@ -269,6 +272,7 @@ async def test_short_listing_without_any_object_is_not_called_empty(
         shipped.fetch()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_marker", [False, True], ids=["ends early", "moves back"])
 async def test_second_listing_that_is_short_ends_the_restore(
     shipped: Shipped, monkeypatch: pytest.MonkeyPatch, has_marker: bool
@@ -355,6 +359,7 @@ async def test_key_that_a_later_run_retires_stays_retired(shipped: Shipped) -> N
     assert fetched.contents.logs[0].key_floor == 3
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_commands_read_the_url_and_print_the_point(
     shipped: Shipped, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -378,6 +383,7 @@ async def test_commands_read_the_url_and_print_the_point(
     assert Path("node/sqlite.db").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_hot", [True, False])
 async def test_time_after_a_file_was_made_is_refused(tmp_path: Path, is_hot: bool) -> None:
     backup = tmp_path / "app.backup"
@@ -434,6 +440,7 @@ async def merge_a_run_with_a_clock_offset(shipped: Shipped) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_time_is_refused_until_a_base_follows_a_clock_offset(shipped: Shipped) -> None:
     await merge_a_run_with_a_clock_offset(shipped)
     await shipped.base(10)

@@ -91,7 +91,7 @@ async def check_hold(directory: Path, way: str) -> None:
     assert ids == RUNS
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 async def test_new_cluster_holds_tasks_across_restarts_until_they_are_released(
     tmp_path: Path, way: str

@@ -56,7 +56,7 @@ def check(handle: Store, store: bytes) -> None:
         handle.log(OLD)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_rebind_moves_the_log_to_the_new_identity(durable_backend: str, tmp_path: Path) -> None:
     store = fill(open_storage(durable_backend, peer=PEER, data_dir=tmp_path))
     handle = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)

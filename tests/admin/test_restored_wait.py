@@ -85,6 +85,7 @@ async def assert_waits(group: AnyGroup, command: Any = ONE) -> None:
     assert "awaiting_members" in await codes(group)
 
 
+@pytest.mark.slow
 async def test_work_of_the_leader_starts_only_after_the_wait(
     members: Members, tmp_path: Path
 ) -> None:
@@ -184,6 +185,7 @@ async def test_restored_cluster_reports_its_wait_until_a_learner_is_promoted(
     assert "awaiting_members" not in await codes(first.group)
 
 
+@pytest.mark.slow
 async def test_lower_bootstrap_expect_ends_the_wait_for_good(
     members: Members, tmp_path: Path
 ) -> None:

@@ -112,6 +112,7 @@ async def test_command_says_what_it_leaves_out_and_only_those_commands_can_run_a
         assert await group.query(VALUE) == 11
 
 
+@pytest.mark.slow
 async def test_point_outside_the_backup_is_refused_with_the_range(tmp_path: Path) -> None:
     await fill(tmp_path / "old", 2)
     backup, _, (log,) = back_up_store("sqlite", tmp_path, data_dir=tmp_path / "old")
@@ -127,6 +128,7 @@ async def test_point_outside_the_backup_is_refused_with_the_range(tmp_path: Path
         assert await group.query(VALUE) == 22
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_revisions_exceed_those_left_out_even_if_the_clock_is_behind(tmp_path: Path) -> None:
     async with running(tmp_path / "first", KeyValue()) as group:
@@ -146,6 +148,7 @@ async def test_revisions_exceed_those_left_out_even_if_the_clock_is_behind(tmp_p
         assert (await group.execute(Put("key", b"new"))).result > left_out
 
 
+@pytest.mark.slow
 async def test_retired_key_stays_retired_in_every_log_of_the_backup(
     members: Members, tmp_path: Path
 ) -> None:
@@ -171,6 +174,7 @@ async def test_retired_key_stays_retired_in_every_log_of_the_backup(
         await member.stop()
 
 
+@pytest.mark.slow
 async def test_encrypted_backup_is_restored_only_with_its_key(
     members: Members, tmp_path: Path
 ) -> None:

@@ -146,6 +146,7 @@ def on_next_wait(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) 
     monkeypatch.setattr(Readability, "wait", wait_and_act)
 
 
+@pytest.mark.slow
 def test_lone_query_stays_on_its_thread_and_sees_the_last_write(
     reader: AnyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -156,6 +156,7 @@ def test_drill_fails_if_the_listing_ends_early(
         assert "ends early" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_json_says_if_the_end_of_the_backup_is_unverified(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -182,6 +182,7 @@ def service(tmp_path: Path) -> Iterator[Service]:
         yield Service(tmp_path.resolve(), undo)
 
 
+@pytest.mark.slow
 def test_node_without_a_quorum_is_ready_and_tells_the_outcome_of_each_reload(
     service: Service, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -383,6 +384,7 @@ def test_each_line_of_a_traceback_has_its_priority_only_in_the_journal(service: 
     assert b"first\nsecond\nTraceback" in redirected.stderr
 
 
+@pytest.mark.slow
 def test_importing_the_command_line_installs_no_handler() -> None:
     program = (
         "import signal; before = list(map(signal.getsignal, (1, 2, 15))); import mosaik.cli.app; "
@@ -462,6 +464,7 @@ def test_guides_rollout_deploys_to_all_hosts_or_stops_at_the_first_refusal(tmp_p
         assert deployed.stdout.count("the new code is deployed") == 3
 
 
+@pytest.mark.slow
 def test_sigterm_that_was_blocked_before_python_started_stops_the_node(service: Service) -> None:
     program = (
         "import os, signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]); "

@@ -118,6 +118,7 @@ class Lamp(Machine, name="lamp"):
         return self.light
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_dump_shows_an_enum_in_a_result_as_it_does_in_a_row(run: Run, tmp_path: Path) -> None:
     async with running(tmp_path / "node", Lamp()) as group:
@@ -137,6 +138,7 @@ class Stock(Machine, name="stock"):
             self.items[key] = key
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_history_formats_a_command_once_for_all_its_rows(run: Run, tmp_path: Path) -> None:
     loads = [[1, 2, 3], [4, 5, 6]]

@@ -192,6 +192,7 @@ async def test_show_follows_an_index_to_its_row_in_a_member_and_in_a_backup(
     assert await run("show", "by_email", "u1@x", "--at", str(members[0].group.committed)) == text
 
 
+@pytest.mark.slow
 async def test_one_row_needs_the_rights_and_the_encryption_key_of_a_backup(run: Run) -> None:
     row = "show", "by_email", "u1@x"
     KEY.issue("ops", role="operator").write_file("operator.key")
@@ -201,6 +202,7 @@ async def test_one_row_needs_the_rights_and_the_encryption_key_of_a_backup(run: 
     assert "--encryption-key-file" in await run(*row, status=1, decrypts=False)
 
 
+@pytest.mark.slow
 async def test_answer_of_a_member_does_not_grow_with_the_state(members: Members) -> None:
     member = await members.add(OVER_TLS, network={"name": "app"})
     group = await member.start(machine=Users)
@@ -228,6 +230,7 @@ async def test_where_selects_rows_and_refuses_a_condition_that_cannot_match(run:
     assert "ATTRIBUTE" in await run("show", "--where=age=1", status=2)
 
 
+@pytest.mark.slow
 async def test_history_shows_only_the_changed_fields_and_no_secret(
     members: Members, run: Run
 ) -> None:
@@ -244,6 +247,7 @@ async def test_history_shows_only_the_changed_fields_and_no_secret(
     assert "swordfish" not in text
 
 
+@pytest.mark.slow
 async def test_history_shows_who_corrected_a_row_and_why(run: Run) -> None:
     row = "users", str(UUID(int=1))
     await run("set", *row, "--field=age=41", "--field=pin=swordfish", "--reason=ticket 7", "--yes")

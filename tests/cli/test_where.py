@@ -140,6 +140,7 @@ async def test_value_is_found_as_the_table_prints_it_and_as_an_export_writes_it(
             assert find(state, f"{name}={cells['wanted'][name]}") == ["wanted"], name
 
 
+@pytest.mark.slow
 async def test_other_spelling_of_an_equal_value_is_found(state):
     for condition in (
         "price=10.5",

@@ -34,6 +34,7 @@ class Tally(Machine, name="tally"):
         return self.total
 
 
+@pytest.mark.slow
 async def test_batch_returns_results_in_order_and_reports_rejections(members: Members) -> None:
     member = await members.start(SERVING, machine=Tally)
     async with member.client(Tally()) as client:

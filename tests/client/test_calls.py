@@ -84,7 +84,7 @@ async def test_session_keeps_the_numbers_of_a_retry_and_acknowledges_finished_co
     assert numbers(session, rest) == [(3, 3), (4, 3)]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "limits", [None, ClientsSection(max_requests=7), ClientsSection(max_bytes=1000)]
 )

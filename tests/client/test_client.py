@@ -109,6 +109,7 @@ async def test_close_lets_started_commands_finish(members: Members) -> None:
     assert pending.result().result == 1
 
 
+@pytest.mark.slow
 async def test_wrong_key_or_machine_is_refused_before_the_timeout(
     monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:

@@ -36,6 +36,7 @@ async def form(members: Members) -> list[Member]:
     return formed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["nothing", "revert", "lose the quorum", "other keys"])
 async def test_correction_whose_leader_dies_before_answering_is_applied_once(
     members: Members, monkeypatch: pytest.MonkeyPatch, then: str
@@ -80,6 +81,7 @@ async def test_correction_whose_leader_dies_before_answering_is_applied_once(
             assert await second.group.query(Prices.get()) == (1 if then == "revert" else 2)
 
 
+@pytest.mark.slow
 async def test_correction_of_a_row_that_changed_since_its_preview_stays_rejected(
     members: Members,
 ) -> None:
@@ -93,6 +95,7 @@ async def test_correction_of_a_row_that_changed_since_its_preview_stays_rejected
             assert await leader.group.query(Prices.get()) == price
 
 
+@pytest.mark.slow
 async def test_correction_whose_leader_is_closed_before_the_commit_learns_its_outcome(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -114,6 +117,7 @@ async def test_correction_whose_leader_is_closed_before_the_commit_learns_its_ou
     assert await second.group.query(Prices.get()) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["before it begins", "before it catches up", "before it reads"])
 async def test_preview_goes_to_another_member_if_its_own_is_closed(members, monkeypatch, moment):
     leader, *_ = await form(members)
@@ -135,6 +139,7 @@ async def test_preview_goes_to_another_member_if_its_own_is_closed(members, monk
     assert [(each.before, each.after) for each in preview.changes] == [(1, 2)]
 
 
+@pytest.mark.slow
 async def test_change_whose_member_is_closed_meanwhile_has_an_unknown_outcome(members, monkeypatch):
     leader, *_ = await form(members)
 
@@ -166,6 +171,7 @@ async def test_correction_that_reaches_a_closed_group_goes_to_another_member(mem
     assert await second.group.query(Prices.get()) == 2
 
 
+@pytest.mark.slow
 async def test_preview_outlasts_the_query_timeout_of_its_member(members, monkeypatch):
     leader, *_ = await form(members)
     catch_up = rows.catch_up

@@ -92,6 +92,7 @@ def in_session(member: Member, sequence: int, first_unanswered: int = 1) -> byte
 # -- roles and callers ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_command_sees_the_name_of_its_credential_and_not_the_node_name(
     members: Members,
 ) -> None:
@@ -112,6 +113,7 @@ async def test_command_sees_the_name_of_its_credential_and_not_the_node_name(
         assert "ops (web)" in (await member.group.inspect()).client_names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 async def test_reader_cannot_append_to_the_log(kind: Kind, members: Members) -> None:
     member = await members.start(SERVING, machine=Audit)
@@ -123,7 +125,7 @@ async def test_reader_cannot_append_to_the_log(kind: Kind, members: Members) -> 
     assert member.group.applied == before
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 @pytest.mark.parametrize("key", [WEB, OPS, KEY], ids=["write", "operator", "key"])
 async def test_client_cannot_submit_an_internal_command_or_a_stamp(
@@ -248,6 +250,7 @@ async def test_reader_and_writer_cannot_administer_or_back_up(
                 await call
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("key", "allow_admin"),
     [(READER, True), (WEB, True), (OPS, False), (KEY, False)],

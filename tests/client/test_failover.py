@@ -106,6 +106,7 @@ def test_command_in_doubt_is_not_repeated_after_its_session_is_evicted(
         assert process.run(add) == 4
 
 
+@pytest.mark.slow
 def test_evicted_idle_session_is_replaced_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
     with with_clients() as (_, clients):
@@ -148,6 +149,7 @@ def test_probe_of_a_live_session_keeps_awaited_results(monkeypatch: pytest.Monke
         assert [cluster.finish(first), cluster.finish(second)] == [2, 3]
 
 
+@pytest.mark.slow
 def test_reader_writes_nothing_and_closed_writer_leaves_no_results() -> None:
     with with_clients() as (cluster, clients):
         leader, reader, writer = cluster.leader, clients.new(), clients.new()
@@ -161,7 +163,7 @@ def test_reader_writes_nothing_and_closed_writer_leaves_no_results() -> None:
         assert clients.cached_results(leader) == 0
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["crash", "pause", "isolate"])
 def test_client_that_knew_only_the_failed_leader_continues_soon(fault: str) -> None:
     with with_clients() as (cluster, clients):
@@ -273,6 +275,7 @@ def test_long_poll_moves_to_another_member_and_keeps_its_deadline() -> None:
         assert cluster.now - started < 17
 
 
+@pytest.mark.slow
 def test_cancelled_long_poll_is_released_on_the_member() -> None:
     with with_clients(KeyValue) as (cluster, clients):
         waiting = machine_host_of(cluster.group(cluster.leader)).watchers._index

@@ -34,6 +34,7 @@ async def test_leader_decodes_a_long_command_of_a_client_once(members: Members) 
         assert created == [0]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("counts", [(1500, 1500), (1500, 1501)])
 async def test_long_commands_in_one_batch_get_their_own_arguments(
     counts: tuple[int, int], members: Members

@@ -91,6 +91,7 @@ async def test_named_credential_is_used_instead_of_an_inherited_key(
     assert isinstance(await key_of(None), Credential)
 
 
+@pytest.mark.slow_variants
 @each_reader
 @pytest.mark.usefixtures("inherited")
 async def test_missing_credential_is_not_replaced_by_an_inherited_key(key_of: Reader) -> None:

@@ -54,6 +54,7 @@ async def crash(members: Members, member: Member) -> None:
     await until(lambda: not any(group.bonds().contains_peer(member.peer) for group in others))
 
 
+@pytest.mark.slow
 async def test_operator_finds_the_leader_and_moves_leadership(members: Members) -> None:
     leader, follower, other = await members.form(3, STABLE)
     async with follower.operator() as operator:
@@ -330,6 +331,7 @@ async def test_interrupted_listing_is_no_unknown_outcome(
     assert [type(each) for each in errors] == [DialError] * 3
 
 
+@pytest.mark.slow
 async def test_backup_holds_every_acknowledged_command(tmp_path: Path, members: Members) -> None:
     member = await members.start(SERVING, machine=Map(str, bytes))
     async with member.operator() as operator:

@@ -129,6 +129,7 @@ async def test_client_with_nothing_in_flight_sends_a_late_command(
         assert having(await outcomes_of(calls), int) == {0, 1, 2}
 
 
+@pytest.mark.slow
 async def test_idle_client_forgets_the_latency_of_its_slow_commands(members: Members) -> None:
     machine = Journal(0.3)
     member = await members.start(SERVING, machine=machine)

@@ -44,6 +44,7 @@ async def place(handle: Handle, key: Any, item: str = "tea") -> int:
     return (await handle.execute(Shop.place(item), idempotency_key=key)).result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["group", "client"])
 async def test_same_key_is_a_repeat_only_within_its_scope(
     kind: str, member: Member, web: Handle
@@ -55,6 +56,7 @@ async def test_same_key_is_a_repeat_only_within_its_scope(
         await place(handle, ("ann", None))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["group", "client"])
 async def test_full_scope_gets_429_at_once_and_blocks_no_repeat_or_other_scope(
     kind: str, member: Member, web: Handle

@@ -164,6 +164,7 @@ def test_client_of_a_leaderless_member_waits_longer_after_a_slow_handshake(
         assert least < cluster.now - started < most
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("stagger", [0, 0.25], ids=["operator", "client"])
 def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger: float) -> None:
     dialled_at: dict[str, float] = {}

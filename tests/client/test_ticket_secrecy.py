@@ -51,6 +51,7 @@ async def start_guarded(members: Members) -> Member:
     return member
 
 
+@pytest.mark.slow
 async def test_node_without_the_key_gets_no_ticket(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,6 +100,7 @@ async def test_behind_a_load_balancer_only_the_member_that_gave_the_proof_gets_t
     assert receivers == {member.peer}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["rotation", "fewest links"])
 async def test_client_and_operator_with_tickets_connect_through_a_load_balancer(
     members: Members, monkeypatch: pytest.MonkeyPatch, policy: str
@@ -146,6 +148,7 @@ def test_malformed_content_of_the_file_is_neither_sent_nor_quoted(
     assert "hunter2" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_refusal_says_why_the_client_has_withheld_its_ticket(
     members: Members, tmp_path: Path
 ) -> None:

@@ -45,6 +45,7 @@ class Edited(Machine, name="notes"):
         return len(by)
 
 
+@pytest.mark.slow
 def test_client_of_older_members_may_use_only_their_version() -> None:
     with with_clients(Old) as (_, clients):
         process = clients.new(machine=New)
@@ -58,6 +59,7 @@ def test_client_of_older_members_may_use_only_their_version() -> None:
             clients.new(machine=Edited).run(lambda client: client.connect())
 
 
+@pytest.mark.slow
 def test_upgraded_member_refuses_a_command_whose_version_is_not_in_force() -> None:
     machines = iter([Old, New, New])
     with with_clients(lambda: next(machines)()) as (cluster, clients):

@@ -128,6 +128,7 @@ async def test_worker_beside_a_follower_reads_without_a_round(
         assert (await leader.group.inspect()).activity.counters.queries_witnessed == 3
 
 
+@pytest.mark.slow
 async def test_worker_beside_the_leader_falls_back_until_the_leadership_moves(
     voters: list[Member],
 ) -> None:
@@ -145,6 +146,7 @@ async def test_worker_beside_the_leader_falls_back_until_the_leadership_moves(
     assert witnessed(leader) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("evidence", [b"\xc1", b"\x94\x01\x02\x03\x04", b"\x91" * 256])
 async def test_invalid_evidence_falls_back_to_a_round(
     monkeypatch: pytest.MonkeyPatch, evidence: bytes, voters: list[Member]
@@ -156,6 +158,7 @@ async def test_invalid_evidence_falls_back_to_a_round(
     assert not witnessed(leader)
 
 
+@pytest.mark.slow
 async def test_deposed_leader_answers_no_worker_whose_member_has_moved_on(
     monkeypatch: pytest.MonkeyPatch, members: Members, voters: list[Member]
 ) -> None:
@@ -168,6 +171,7 @@ async def test_deposed_leader_answers_no_worker_whose_member_has_moved_on(
             assert await read(worker) is None
 
 
+@pytest.mark.slow
 async def test_old_term_is_withdrawn_before_the_effects_of_a_new_one(
     monkeypatch: pytest.MonkeyPatch, voters: list[Member]
 ) -> None:
@@ -201,6 +205,7 @@ async def test_workers_of_a_member_that_has_moved_have_no_evidence(
         assert await read(worker) is None
 
 
+@pytest.mark.slow
 async def test_member_that_cannot_publish_withdraws_and_tries_again(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -221,6 +226,7 @@ async def test_member_that_cannot_publish_withdraws_and_tries_again(
     assert caplog.text.count("workers take longer") == 1
 
 
+@pytest.mark.slow
 async def test_witnessed_query_waits_until_the_leader_has_applied_its_commits(
     monkeypatch: pytest.MonkeyPatch, voters: list[Member]
 ) -> None:
@@ -249,6 +255,7 @@ async def test_lying_client_gets_a_stale_answer_only_for_itself(
         assert [*answers] == [None, 1, None]
 
 
+@pytest.mark.slow
 async def test_member_whose_store_can_be_taken_over_neither_gives_nor_accepts_evidence(
     monkeypatch: pytest.MonkeyPatch, members: Members, voters: list[Member]
 ) -> None:
@@ -275,6 +282,7 @@ async def test_store_is_exclusive_unless_it_is_on_a_server(
     assert port_of(member.group).is_store_exclusive == (kind != "server")
 
 
+@pytest.mark.slow
 async def test_leader_with_a_lease_does_not_judge_evidence(
     monkeypatch: pytest.MonkeyPatch, voters: list[Member]
 ) -> None:

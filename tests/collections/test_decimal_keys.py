@@ -21,6 +21,7 @@ class Level:
     price: Decimal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "types", "arguments"),
     [
@@ -43,6 +44,7 @@ async def test_new_collection_refuses_decimal_keys(members, kind, types, argumen
         assert book[150] == PRICE
 
 
+@pytest.mark.slow
 async def test_existing_collection_with_decimal_keys_works_also_on_a_new_node(members):
     first = await members.add(NODE)
     async with Dict.writer(first.network, "book", Decimal, int, **ALONE) as book:

@@ -128,6 +128,7 @@ async def test_every_read_raises_until_the_state_is_loaded(node: Network) -> Non
         read()
 
 
+@pytest.mark.slow
 async def test_waits_see_no_state_in_the_middle_of_a_replay(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -233,6 +234,7 @@ async def test_writer_after_a_reader_on_one_node_is_refused(node: Network) -> No
             Set.writer(node, "tags", str, **ALONE)
 
 
+@pytest.mark.slow
 async def test_name_key_kind_types_capacity_and_tickets_select_the_group(node: Network) -> None:
     other_key: OpenOptions = {**ALONE, "key": GroupKey.generate()}
     tickets: OpenOptions = {**ALONE, "tickets": [Jwt.with_key(Hs256(b"k" * 32))]}

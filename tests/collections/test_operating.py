@@ -61,6 +61,7 @@ async def test_commands_reach_a_collection_by_the_key_file_and_its_name(
         assert json.loads((await run("status", "--json", key="ops.key"))[1])["name"] == "room"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "shown"),
     [
@@ -116,7 +117,7 @@ async def test_collection_runs_if_its_name_cannot_be_recorded(
     assert "no inode is left" in caplog.text
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("others_leave", [True, False])
 async def test_last_writer_of_a_durable_room_has_a_quorum_only_if_the_others_leave(
     members: Members, others_leave: bool

@@ -93,6 +93,7 @@ def test_node_refuses_its_variable_unless_it_gets_the_argument(
     assert cls("app", config=Config()).name == "app"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("variable", "step"),
     [

@@ -37,6 +37,7 @@ async def network():
         yield network
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("config", "auto_upgrade"),
     [
@@ -93,6 +94,7 @@ async def test_collection_keeps_the_configured_values(network, options, election
         assert found.election_timeout == election_timeout
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("policy", "changes"),
     [

@@ -56,7 +56,7 @@ def project(tmp_path, monkeypatch):
     return Path.cwd()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("server", SERVERS)
 def test_server_starts_only_with_a_directory_of_the_test(project, tmp_path, server):
     def start(**variables):

@@ -48,6 +48,7 @@ def passing(**parameters):
     return lambda stage: stage.with_consensus_config(ConsensusConfig(**parameters))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("setting", "step"),
     [
@@ -70,6 +71,7 @@ async def test_join_is_refused_unless_the_program_passes_the_setting(setting, st
         await step(stage).join().close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     ['storage.url = "sqlite"\nconsensus.bootstrap_expect = 1\ngroup.key_file = "k"', "not TOML"],

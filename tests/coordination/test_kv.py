@@ -90,6 +90,7 @@ def test_page_of_the_past_continues_behind_a_step_of_later_keys() -> None:
         cluster.run(cluster.leader, scenario(KV(cluster.group(cluster.leader))))
 
 
+@pytest.mark.slow
 def test_released_lease_deletes_its_keys_and_fails_later_writes() -> None:
     async def scenario(kv: KV) -> None:
         async with await kv.lease(1) as lease:

@@ -26,6 +26,7 @@ from tests.support.members import AnyGroup
 AnyClient = Client[Any, Any, Any]
 
 
+@pytest.mark.slow
 def test_waiters_acquire_in_order_and_each_is_woken_once(monkeypatch: pytest.MonkeyPatch) -> None:
     order: list[int] = []
     polls: list[EventRequest] = []

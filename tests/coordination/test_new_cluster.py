@@ -119,7 +119,7 @@ async def test_inherited_lease_keeps_lock_and_keys_until_it_expires(
             assert successor.token > brief.token
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("way", LATER)
 async def test_revisions_start_above_wall_clock_and_earlier_ones_are_compacted(
     member: Member, way: str
@@ -168,7 +168,7 @@ async def test_reads_of_a_client_do_not_continue_in_next_cluster(member: Member,
         await leaders.aclose()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("way", CONTINUED)
 async def test_idempotency_key_outlasts_its_cluster(member: Member, way: str) -> None:
     first = await (await member.start()).execute(Put("k", b""), idempotency_key="a")

@@ -76,6 +76,7 @@ async def test_read_starts_again_if_its_hold_is_lost(
     assert len((await KV(member.group).read(Range.prefix("a"))).items) == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("through_client", [False, True])
 @pytest.mark.parametrize(
     ("change", "is_slow", "is_refused"),

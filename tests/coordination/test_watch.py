@@ -186,6 +186,7 @@ class Seats(Machine, name="seats", events=[Reserved]):
         self.taken[seat] = who
 
 
+@pytest.mark.slow
 def test_machine_events_survive_a_snapshot_and_omit_rejected_commands() -> None:
     with simulated(Seats, snapshot_entries=1000) as cluster:
         node = cluster.followers[0]

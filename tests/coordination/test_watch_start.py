@@ -57,6 +57,7 @@ async def open_handle(members):
         await client.close()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", HANDLES)
 @pytest.mark.parametrize("machine", [KeyValue, Diary])
 async def test_watch_gets_the_commands_that_follow_it(members, open_handle, kind, machine):
@@ -86,6 +87,7 @@ async def test_only_later_commands_wait_for_a_slow_start(members, open_handle, s
     assert (await later).result == (await anext(events)).revision
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", HANDLES)
 async def test_dropped_watch_holds_up_no_command(members, open_handle, starts, kind):
     member = await members.start(SERVING, machine=KeyValue)
@@ -97,6 +99,7 @@ async def test_dropped_watch_holds_up_no_command(members, open_handle, starts, k
     await handle.execute(Put("k", b""))
 
 
+@pytest.mark.slow
 async def test_watch_of_a_restarted_member_skips_the_replayed_changes(members):
     first, *_ = await members.form(3, machine=KeyValue)
     await KV(first.group).put("earlier", b"")
@@ -126,6 +129,7 @@ def test_watch_that_begins_without_a_quorum_gets_the_first_later_change():
         assert cluster.finish(task).key == "later"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", HANDLES)
 async def test_watch_may_be_created_on_another_thread(members, open_handle, kind):
     member = await members.start(SERVING, machine=KeyValue)

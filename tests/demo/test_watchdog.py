@@ -53,6 +53,7 @@ async def test_watchdog_waits_for_a_busy_node_and_says_so(
     assert "still waiting" in said[0]
 
 
+@pytest.mark.slow
 async def test_acknowledgements_are_progress_of_the_group_but_not_of_one_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

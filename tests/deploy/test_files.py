@@ -33,6 +33,7 @@ VALIDATORS = {
 TOO_OLD = {"docker-compose": ("--short", r"^1\."), "kubectl": ("--client", r"v1\.(1\d|20)\.")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", VALIDATORS)
 def test_validator_accepts_its_file(program: str) -> None:
     require_program(program)

@@ -2,11 +2,14 @@
 
 from datetime import UTC, date, datetime, timedelta
 
+import pytest
+
 from examples.backfills import Nightly, Visit, Visits, WithSites
 from examples.ledger import RETENTION, STEP, Meter, Usage, WithRefunds
 from mosaik.testing import MachineHarness
 
 
+@pytest.mark.slow
 def test_ledger_expires_rows_in_steps_and_keeps_its_sums_correct() -> None:
     harness = MachineHarness(Meter, start=datetime(2027, 1, 15, tzinfo=UTC))
     for _ in range(STEP + 1):

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 import msgspec
+import pytest
 
 from mosaik.admin import repair
 from mosaik.consensus.parameters import CATCH_UP_FACTOR, Parameters
@@ -68,6 +69,7 @@ def test_contract_shows_the_sizes_of_the_code() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_largest_entry_reaches_a_store_with_the_documented_size() -> None:
     store = Measured()
     with open_storage(store, peer=PEER) as opened:
@@ -75,6 +77,7 @@ def test_largest_entry_reaches_a_store_with_the_documented_size() -> None:
     assert store.largest_batch == MAX_ENTRY_SIZE
 
 
+@pytest.mark.slow
 async def test_state_record_of_three_members_has_the_usual_size(members: Members) -> None:
     store = Measured()
     await members.form(2)

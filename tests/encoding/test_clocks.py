@@ -167,7 +167,7 @@ def check_same_verdict(of: Any, forged: Any) -> None:
     assert verdict(of, ZONED, forged) == verdict(of, ZONED.partition("[")[0], forged)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("of", TYPES, ids=str)
 @settings(max_examples=100, deadline=None)
 @given(FORGED)

@@ -79,6 +79,7 @@ def test_defining_machine_translates_each_class_once(defined: Counter[str], comm
     assert (defined["Plain"], defined["Timed"]) == (3, 4)
 
 
+@pytest.mark.slow
 async def test_joining_group_builds_no_class(defined: Counter[str], members: Members) -> None:
     plain, timed = model("Plain", name=str), model("Timed", at=datetime)
     machine = machine_taking(plain, timed, model("Queue", items=deque[int]))
@@ -165,6 +166,7 @@ def test_stand_in_is_not_shared_between_options_that_change_it() -> None:
         check_type(queue)
 
 
+@pytest.mark.slow
 def test_stand_in_keeps_zone_that_lies_beyond_the_walk() -> None:
     of: Any = datetime
     for _ in range(MAX_DEPTH // 2):

@@ -31,6 +31,7 @@ async def start_tls_port(members: Members, settings: dict[str, Any]) -> server.E
     return server_of(await members.start(with_front(**settings), key=KEY))
 
 
+@pytest.mark.slow
 async def test_rush_beyond_the_places_for_handshakes_is_answered(
     authority: Authority, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
@@ -50,7 +51,7 @@ async def test_rush_beyond_the_places_for_handshakes_is_answered(
     await asyncio.gather(*(call(str(port.address)) for _ in range(12)))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("proof", ["password", "certificate"])
 async def test_cost_of_a_connection_is_refunded_when_it_proves_itself(
     authority: Authority, monkeypatch: pytest.MonkeyPatch, proof: str, members: Members

@@ -131,6 +131,7 @@ async def test_rest_of_a_refused_request_keeps_the_connection(client: GrpcClient
     await client.call("Status")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [http2.Connection, http2._TunedConnection])
 def test_headers_beyond_the_limit_are_refused_before_their_end(cls: type[http2.Connection]) -> None:
     sender, receiver = H2Connection(), cls()

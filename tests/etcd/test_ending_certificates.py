@@ -62,7 +62,7 @@ def without_periodic_check(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(front, "EXPIRY_INTERVAL", 3600)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["certificate", "authority", "name"])
 async def test_resumed_session_writes_only_until_its_right_ends(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
@@ -81,6 +81,7 @@ async def test_resumed_session_writes_only_until_its_right_ends(
         assert await visitor.put() == (b"403" if end == "name" else b"")
 
 
+@pytest.mark.slow
 async def test_port_with_client_certificates_resumes_no_session_of_tls_1_3(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -46,6 +46,7 @@ async def flood(client: GrpcClient, count: int) -> list[Stream]:
     return streams
 
 
+@pytest.mark.slow
 async def test_renewals_beyond_the_limit_of_the_port_wait_and_are_all_answered(
     member: Member, client: GrpcClient
 ) -> None:
@@ -57,6 +58,7 @@ async def test_renewals_beyond_the_limit_of_the_port_wait_and_are_all_answered(
     assert server_of(member).front.budget.held == 4 * CALL_BYTES
 
 
+@pytest.mark.slow
 async def test_cancelled_streams_free_no_room_while_their_renewals_are_queued(
     member: Member, client: GrpcClient
 ) -> None:
@@ -68,6 +70,7 @@ async def test_cancelled_streams_free_no_room_while_their_renewals_are_queued(
     assert (await client.call("LeaseKeepAlive", ID=7)).TTL == 0
 
 
+@pytest.mark.slow
 async def test_renewals_whose_replies_are_not_read_count_against_the_memory_of_calls(
     member: Member, client: GrpcClient
 ) -> None:
@@ -78,6 +81,7 @@ async def test_renewals_whose_replies_are_not_read_count_against_the_memory_of_c
     assert budget.held > 256 * leases._RENEWAL_BYTES
 
 
+@pytest.mark.slow
 async def test_renewal_of_the_application_passes_those_of_the_etcd_port(
     member: Member, client: GrpcClient
 ) -> None:

@@ -70,6 +70,7 @@ async def client(member: Member, tls: ssl.SSLContext) -> AsyncIterator[GrpcClien
         yield client
 
 
+@pytest.mark.slow
 async def test_each_call_has_only_the_rights_of_its_own_token(client: GrpcClient) -> None:
     await client.log_in(APP)
     await client.call("Put", key=b"app/a", value=bytes(1 << 20))
@@ -326,6 +327,7 @@ async def test_only_strangers_wait_for_their_budget(
         await client.call("Put", key=b"app/a")
 
 
+@pytest.mark.slow
 async def test_token_is_not_in_the_debug_log(
     client: GrpcClient, caplog: pytest.LogCaptureFixture
 ) -> None:

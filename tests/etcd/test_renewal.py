@@ -50,6 +50,7 @@ async def test_port_serves_renewed_certificate_and_keeps_it_over_bad_files(
         await client.call("Put", key=b"b")
 
 
+@pytest.mark.slow
 async def test_credential_is_reported_before_and_after_its_end_until_renewed(
     members: Members,
 ) -> None:

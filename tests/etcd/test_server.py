@@ -44,6 +44,7 @@ async def exchange(address: str, request: bytes) -> bytes:
         writer.close()
 
 
+@pytest.mark.slow
 async def test_one_port_serves_grpc_json_and_the_native_keys(
     member: Member, client: GrpcClient
 ) -> None:
@@ -57,6 +58,7 @@ async def test_one_port_serves_grpc_json_and_the_native_keys(
     assert item.value == b"b"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("headers", [{"Origin": "http://localhost"}, {"Host": "www.example.com"}])
 async def test_gateway_refuses_a_request_from_a_web_page(
     member: Member, headers: dict[str, str]
@@ -71,6 +73,7 @@ async def test_grpc_refuses_a_request_with_an_origin(client: GrpcClient) -> None
         await client.open("Put", origin="null").receive()
 
 
+@pytest.mark.slow
 async def test_unknown_method_is_unimplemented_with_a_sentence(
     member: Member, client: GrpcClient
 ) -> None:
@@ -83,7 +86,7 @@ async def test_unknown_method_is_unimplemented_with_a_sentence(
         assert (await http.get("/v2/keys")).status_code == 404
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "expected"),
     [
@@ -226,12 +229,14 @@ async def test_reply_is_decodable_after_the_same_table_size_is_set_twice(
     assert (await client.call("Range", key=b"k")).kvs[0].value == b"v"
 
 
+@pytest.mark.slow
 async def test_small_reply_waits_for_the_window_of_its_stream(client: GrpcClient) -> None:
     await client.call("Put", key=b"k", value=bytes(1000))
     client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 100})
     assert len((await client.call("Range", key=b"k")).kvs[0].value) == 1000
 
 
+@pytest.mark.slow
 async def test_closed_connections_release_their_calls(member: Member) -> None:
     async with connect(etcd_address(member)) as client, gateway(etcd_address(member)) as http:
         await client.watch(key=b"a")

@@ -86,6 +86,7 @@ async def test_stranded_member_refuses_serializable_reads_until_the_other_cluste
     assert reply.kvs[0].value == b"old"
 
 
+@pytest.mark.slow
 async def test_port_stops_serving_while_the_state_does_not_count_as_loaded(
     member: Member, client: GrpcClient
 ) -> None:
@@ -100,6 +101,7 @@ async def test_port_stops_serving_while_the_state_does_not_count_as_loaded(
     await client.call("Range", key=b"a", serializable=True)
 
 
+@pytest.mark.slow
 async def test_isolated_member_serves_only_what_needs_no_leader(members: Members) -> None:
     hub = members.world.hub
     await form_voters(members, 3, with_front())
@@ -154,6 +156,7 @@ async def test_write_in_flight_at_a_failover_is_applied_once(
     assert item.version == 9
 
 
+@pytest.mark.slow
 async def test_lock_waits_for_a_holder_that_used_the_key_recipe(
     member: Member, client: GrpcClient
 ) -> None:
@@ -201,6 +204,7 @@ async def test_renewal_does_not_overtake_the_grant_that_waits_behind_a_backlog(
     await backlog
 
 
+@pytest.mark.slow
 async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcClient) -> None:
     held = await client.call("Lock", name=b"job")
     await client.call("LeaseGrant", ID=2, TTL=600)

@@ -39,6 +39,7 @@ async def member(authority: Authority, members: Members) -> Member:
     return await members.start(with_front(**authority.settings()))
 
 
+@pytest.mark.slow
 async def test_client_needs_a_certificate_of_the_authority(
     member: Member, authority: Authority, tmp_path: Path
 ) -> None:
@@ -121,6 +122,7 @@ async def test_lease_belongs_to_the_name_that_granted_it(
         await owner.call("LeaseRevoke", ID=7)
 
 
+@pytest.mark.slow
 async def test_revoked_name_gets_no_further_events(member: Member, authority: Authority) -> None:
     async with (
         connect(etcd_address(member), authority.context("writer")) as writer,
@@ -133,7 +135,7 @@ async def test_revoked_name_gets_no_further_events(member: Member, authority: Au
             await watch.receive()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "fields"), [("LeaseLeases", {}), ("Range", {"key": b"a", "revision": 2**62})]
 )
@@ -185,6 +187,7 @@ async def test_revocation_ends_idle_calls_and_connections(
         assert (await holder.call("Status")).leader
 
 
+@pytest.mark.slow
 async def test_connection_ends_when_its_certificate_expires(
     member: Member, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:

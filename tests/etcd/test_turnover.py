@@ -36,6 +36,7 @@ async def test_long_replies_and_their_events_outlast_turnovers(
     assert len((await watch.receive()).events) == 1
 
 
+@pytest.mark.slow
 async def test_lock_recipe_outlasts_a_turnover_between_its_range_and_its_watch(
     member: Member, client: GrpcClient
 ) -> None:
@@ -46,6 +47,7 @@ async def test_lock_recipe_outlasts_a_turnover_between_its_range_and_its_watch(
     assert len((await watch.receive()).events) == 1
 
 
+@pytest.mark.slow
 async def test_watch_from_the_first_revision_after_a_compaction_is_canceled(
     member: Member, client: GrpcClient
 ) -> None:

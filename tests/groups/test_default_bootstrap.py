@@ -43,6 +43,7 @@ async def waits_with(member: Member, text: str):
     return next(each for each in report.problems if each.code == "not_bootstrapped")
 
 
+@pytest.mark.slow
 async def test_host_with_another_key_is_no_second_leader_in_memory(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -58,6 +59,7 @@ async def test_host_with_another_key_is_no_second_leader_in_memory(
     await until(lambda: "listed nodes with another key" in caplog.text)
 
 
+@pytest.mark.slow
 async def test_waiting_node_says_why_each_listed_node_has_not_answered(members: Members) -> None:
     addresses = loopback_addresses(5)
     waiting, _ = [await join(members, each, addresses) for each in addresses[:2]]
@@ -77,6 +79,7 @@ async def test_waiting_node_says_why_each_listed_node_has_not_answered(members: 
     await waits_with(waiting, f"down or unreachable: {', '.join(sorted(addresses[3:]))};")
 
 
+@pytest.mark.slow
 async def test_empty_hosts_wait_for_the_listed_host_with_the_data(members: Members) -> None:
     addresses = loopback_addresses(3)
     holder = await join(
@@ -95,6 +98,7 @@ async def test_empty_hosts_wait_for_the_listed_host_with_the_data(members: Membe
         assert await each.group.query(Counter.Value()) == 7
 
 
+@pytest.mark.slow
 async def test_empty_majority_beside_the_last_log_points_to_recovery(members: Members) -> None:
     addresses = loopback_addresses(3)
     kept, *emptied = [await join(members, each, addresses) for each in addresses]
@@ -113,6 +117,7 @@ async def test_empty_majority_beside_the_last_log_points_to_recovery(members: Me
     assert not any("bootstrap_expect" in each.remedy for each in report.problems)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("voter", "other"),
     [
@@ -131,6 +136,7 @@ async def test_listed_nodes_that_cannot_vote_have_answered(members: Members, vot
     assert len(view_of(first.group).configuration.voters) == 1
 
 
+@pytest.mark.slow
 @needs_linux("several loopback addresses")
 async def test_hosts_of_one_name_answer_although_they_announce_other_names(
     members: Members, monkeypatch: pytest.MonkeyPatch
@@ -153,6 +159,7 @@ async def test_hosts_of_one_name_answer_although_they_announce_other_names(
     assert len(view_of(first.group).configuration.voters) == 3
 
 
+@pytest.mark.slow
 async def test_first_node_without_its_volume_waits_and_then_rejoins(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -171,6 +178,7 @@ async def test_first_node_without_its_volume_waits_and_then_rejoins(
     assert await first.group.query(Counter.Value()) == 7
 
 
+@pytest.mark.slow
 async def test_backup_restored_on_every_host_acknowledges_nothing(members: Members) -> None:
     addresses, backup = loopback_addresses(2), members._directory / "backup"
     original = await members.start(network={}, consensus=UNSET)
@@ -202,6 +210,7 @@ async def test_backup_restored_on_every_host_acknowledges_nothing(members: Membe
     assert (await kept.group.execute(Counter.Increment(1))).result == 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -216,6 +225,7 @@ async def test_single_node_bootstraps(members: Members, settings) -> None:
     await member.group.when().online()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "listed"),
     [
@@ -247,6 +257,7 @@ async def test_peer_that_answers_at_several_addresses_counts_once(members: Membe
     await until(lambda: len(second.network.discovery().bootstrap_status().hosts) == 1)
 
 
+@pytest.mark.slow
 async def test_durable_and_volatile_nodes_say_why_they_cannot_bootstrap(members: Members) -> None:
     addresses = loopback_addresses(3)
     for address, storage in zip(addresses, [None, "memory", "memory"], strict=True):

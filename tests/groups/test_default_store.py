@@ -60,6 +60,7 @@ COUNTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", COUNTS.values(), ids=COUNTS.keys())
 async def test_write_survives_a_restart_without_a_chosen_store(
     config: Config, count, caplog: pytest.LogCaptureFixture
@@ -84,6 +85,7 @@ async def test_log_stays_in_memory(members: Members, case: str) -> None:
     assert not list(member.directory.glob("sqlite*"))
 
 
+@pytest.mark.slow
 async def test_group_in_memory_gets_disks_in_turn_and_then_survives_a_restart_of_all(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -100,6 +102,7 @@ async def test_group_in_memory_gets_disks_in_turn_and_then_survives_a_restart_of
     assert caplog.text.count("some voters keep their logs in memory") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize("source", ["option", "file"])
 def test_offline_commands_use_the_default_store(
@@ -124,6 +127,7 @@ def test_offline_commands_use_the_default_store(
     assert asyncio.run(count("copy")) == 2
 
 
+@pytest.mark.slow
 def test_node_command_refuses_to_start_with_neither_a_directory_nor_a_store(config: Config) -> None:
     command = [sys.executable, "-m", "mosaik", "node"]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)

@@ -64,6 +64,7 @@ async def test_command_on_any_node_is_visible_to_strong_query_on_all(members: Me
     assert groups[0].id == groups[1].id
 
 
+@pytest.mark.slow
 async def test_commands_on_one_handle_are_applied_in_call_order(members: Members) -> None:
     # Submitting this many in one turn could cause an election on a slow machine.
     await members.form(3, consensus=fast(election_timeout=1.0))
@@ -74,6 +75,7 @@ async def test_commands_on_one_handle_are_applied_in_call_order(members: Members
         assert list(done) == sorted(done)
 
 
+@pytest.mark.slow
 async def test_batch_occupies_consecutive_indices(members: Members) -> None:
     await members.form(3)
     groups = members.groups
@@ -173,6 +175,7 @@ async def test_leave_removes_voter_and_deletes_log(members: Members) -> None:
     await groups[2].leave(end_cluster=True)
 
 
+@pytest.mark.slow
 async def test_transfer_leadership_makes_target_leader(members: Members) -> None:
     await members.form(3)
     for target in members:
@@ -373,6 +376,7 @@ async def test_pending_call_keeps_group_of_dropped_handle_until_it_ends(
     assert "garbage collected" in str(running.terminated())
 
 
+@pytest.mark.slow_variants
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("wait", ["quorum_lost", "applied", "log"])
 async def test_dropped_handle_with_pending_wait_departs_ends_and_leaves_the_active_groups(

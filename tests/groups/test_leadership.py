@@ -51,6 +51,7 @@ async def alone(members: Members) -> Group[Any, Any, Any]:
     return (await members.add()).join()
 
 
+@pytest.mark.slow
 async def test_work_ends_in_a_partition_and_resumes_with_a_higher_token(members: Members) -> None:
     job = Job()
     async with AsyncExitStack() as stack:
@@ -78,6 +79,7 @@ async def token_of(group: Group[Any, Any, Any]) -> int:
         return await tokens.get()
 
 
+@pytest.mark.slow
 async def test_tokens_rise_when_a_group_in_memory_starts_over(members: Members) -> None:
     tokens: list[int] = []
     for _ in range(2):

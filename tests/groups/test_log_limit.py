@@ -26,6 +26,7 @@ from tests.support.members import Members, Settings
 SOLE = Settings(network={}, consensus=fast(bootstrap_expect=1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "limit", "storage"),
     [

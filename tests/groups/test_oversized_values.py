@@ -163,6 +163,7 @@ def raises(error: Exception) -> None:
     raise error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
 async def test_machine_refuses_a_result_a_row_and_an_event(shop: Member, name: str) -> None:
     value = VALUES[name]()
@@ -176,6 +177,7 @@ async def test_machine_refuses_a_result_a_row_and_an_event(shop: Member, name: s
         assert await client.query(Shop.size()) == 0
 
 
+@pytest.mark.slow
 async def test_machine_adds_up_the_parts_of_a_command(shop: Member) -> None:
     many = range(MANY)
     await fails(shop, lambda it: it.rows.update(dict.fromkeys(many, TEXT)), "has room for", 16)
@@ -214,6 +216,7 @@ async def test_what_a_command_discards_does_not_count(shop: Member) -> None:
     assert await shop.group.query(Shop.read()) == ["kept"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["rows", "doubled tuples"])
 async def test_rejection_arrives_with_the_start_of_a_huge_argument(shop: Member, name: str) -> None:
     value = VALUES[name]()
@@ -225,6 +228,7 @@ async def test_rejection_arrives_with_the_start_of_a_huge_argument(shop: Member,
             assert len(caught.value.args[0]) == 1000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["texts", "bytes", "keys", "a subclass"])
 async def test_arguments_are_refused(shop: Member, name: str) -> None:
     value = MAKERS[name]()
@@ -237,6 +241,7 @@ async def test_arguments_are_refused(shop: Member, name: str) -> None:
                     await caller.query(Shop.read(value))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", MAKERS)
 async def test_state_machine_refuses_arguments(plain: Member, name: str) -> None:
     call = Pair(MAKERS[name](), "")
@@ -252,6 +257,7 @@ async def test_state_machine_refuses_arguments(plain: Member, name: str) -> None
                 await send(argument)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["texts", "rows", "doubled tuples"])
 async def test_state_machine_applies_a_command_whose_result_is_huge(
     plain: Member, name: str

@@ -338,6 +338,7 @@ test_planted_bug_is_detected = detection_test(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "limit",
     [
@@ -358,6 +359,7 @@ async def test_rows_that_exceed_a_limit_only_together_are_applied(
     assert counts_of(member.group)["fill"]["succeeded"] == 17
 
 
+@pytest.mark.slow
 async def test_rows_share_entries_and_run_once_and_history_names_their_commands(
     tmp_path: Path, members: Members
 ) -> None:
@@ -433,7 +435,7 @@ def test_dump_masks_the_secrets_in_a_pack() -> None:
     assert decode_payload(encode_pack(Pack([call])))["calls"] == [decode_payload(call)]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("sender", ["client", "follower"])
 @pytest.mark.parametrize("is_leader_new", [False, True])
 def test_import_during_a_rollout_packs_until_the_row_that_needs_an_addition(

@@ -48,6 +48,7 @@ async def test_node_on_loopback_says_so_only_if_its_peers_are_on_other_hosts(
     assert sorted(loggers) == (["mosaik.discovery", "mosaik.groups"] if is_remote else [])
 
 
+@pytest.mark.slow
 async def test_members_bond_at_the_bootstrap_addresses_if_the_announced_ones_lead_nowhere(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -57,6 +57,7 @@ def members(members: Members, tmp_path: Path) -> Members:
     return members
 
 
+@pytest.mark.slow
 async def test_safe_mode_holds_timers_and_a_cancelled_one_never_fires(members: Members) -> None:
     _, follower, _ = await members.form(3, machine=Bell, consensus=CONSENSUS | {"safe_mode": True})
     group = follower.group
@@ -85,6 +86,7 @@ async def test_timers_of_another_state_machine_are_refused(members: Members) -> 
         await member.group.timers.cancel("a")
 
 
+@pytest.mark.slow
 async def test_safe_mode_holds_automatic_and_requested_upgrades(members: Members) -> None:
     member = await members.start(machine=Bell)
     group = await member.restart(machine=Picky, consensus=CONSENSUS | {"safe_mode": True})

@@ -30,7 +30,7 @@ from tests.groups.simulated_calls import ADD, add, deafen, start, value
 from tests.support.probes import port_of, replica_of
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.0, 0.01, 0.03])
 def test_commands_in_flight_when_the_leader_crashes_are_applied_once_in_order(delay: float) -> None:
     with simulated(Counter) as cluster:
@@ -153,6 +153,7 @@ def test_group_has_no_session_or_deadline_unless_it_executes() -> None:
         )
 
 
+@pytest.mark.slow
 def test_idempotency_key_holds_across_handles_and_restarts() -> None:
     with with_clients() as (cluster, clients):
         node, process = cluster.followers[0], clients.new()

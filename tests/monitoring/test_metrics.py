@@ -143,6 +143,7 @@ async def test_clients_are_counted_while_they_are_connected(members: Members) ->
     await until(lambda: value("mosaik_group_clients", labels) == 0)
 
 
+@pytest.mark.slow
 async def test_groups_beyond_the_limit_add_no_series_but_count_in_totals_and_problems(
     members: Members,
 ) -> None:
@@ -184,6 +185,7 @@ async def test_rules_and_dashboard_use_only_metrics_and_problems_that_exist(
     assert set("|".join(re.findall(r'code=~?"(.+?)"', text)).split("|")) <= set(CATALOG)
 
 
+@pytest.mark.slow
 @needs_promtool
 async def test_promtool_accepts_the_metrics(registry: CollectorRegistry) -> None:
     text = await asyncio.to_thread(generate_latest, registry)

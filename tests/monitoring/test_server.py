@@ -164,6 +164,7 @@ async def test_rush_beyond_the_limit_is_answered(monkeypatch: pytest.MonkeyPatch
             assert {client.recv(12) for client in clients} == {b"HTTP/1.1 200"}
 
 
+@pytest.mark.slow
 async def test_group_commits_while_every_connection_is_stuck_in_a_request(members: Members) -> None:
     async with served_node() as (network, http):
         member = await members.start(new_group_on(network))

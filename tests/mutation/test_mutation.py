@@ -66,6 +66,7 @@ def run_on_toy(tree: Path, checks: str) -> subprocess.CompletedProcess[str]:
     return result
 
 
+@pytest.mark.slow
 @needs_linux("fork and a limit on memory")
 def test_run_tells_noticed_endless_and_surviving_changes_apart(tmp_path: Path) -> None:
     result = run_on_toy(tmp_path, CHECKS)
@@ -100,6 +101,7 @@ def test_sample_stays_the_same_when_code_moves(tmp_path: Path) -> None:
     assert len({tuple(drawn(LIBRARY, seed)) for seed in range(10)}) > 1
 
 
+@pytest.mark.slow
 def test_every_recorded_reason_names_a_change_of_the_core() -> None:
     names = {
         mutation.name

@@ -80,6 +80,7 @@ async def refusal_of_node(members: Members, directory: str, storage: str = "sqli
     return str(raised.value.__cause__).replace(str(Path.cwd()), "")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("lost", ["", "manifest", "sqlite.db", "sqlite.db.watermark", "snapshots"])
 @pytest.mark.parametrize("directory", ["plain", "encrypted"])
 async def test_node_refuses_old_directory_unchanged(
@@ -92,6 +93,7 @@ async def test_node_refuses_old_directory_unchanged(
     assert files() == before
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("storage", ["lmdb", "memory"])
 async def test_node_with_another_store_refuses_old_directory_unchanged(
     members: Members, storage: str
@@ -110,6 +112,7 @@ async def test_node_refuses_old_directory_before_it_opens_the_store(
     assert not open_storage.called
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("directory", ["plain", "encrypted"])
 @pytest.mark.parametrize(
     "command",

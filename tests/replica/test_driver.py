@@ -193,6 +193,7 @@ async def test_routine_turn_skips_command_in_flight(monkeypatch: pytest.MonkeyPa
     pending.cancel()
 
 
+@pytest.mark.slow
 async def test_skipped_command_times_out_although_earlier_timer_replaced_its_own() -> None:
     harness = await replicating()
     pending = harness.requests.execute(Counter.Increment(1))

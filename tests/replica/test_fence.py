@@ -366,6 +366,7 @@ def alter_newest_event(group: AnyGroup) -> None:
     events[-1] = replace(events[-1], value=b"\x02")
 
 
+@pytest.mark.slow
 async def test_member_whose_events_differ_is_fenced(members: Members) -> None:
     await restart_from_snapshots(members, Bell)
     alter_newest_event(members[0].group)

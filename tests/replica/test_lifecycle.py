@@ -270,6 +270,7 @@ async def test_quorum_restored_resolves_after_store_was_reopened(members: Member
     await cut.group.when().quorum_restored()
 
 
+@pytest.mark.slow
 async def test_join_while_last_handle_closes_starts_new_run(members: Members) -> None:
     leader, *_ = await members.form(3)
     closing = asyncio.ensure_future(leader.group.close())

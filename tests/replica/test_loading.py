@@ -110,6 +110,7 @@ def copy_files(source: Path, target: Path) -> None:
     shutil.copytree(source, target)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["sqlite", "memory"])
 async def test_new_member_answers_weak_queries_only_once_it_has_caught_up(
     members: Members, storage: str
@@ -128,6 +129,7 @@ async def test_new_member_answers_weak_queries_only_once_it_has_caught_up(
     assert answer.result() == 1
 
 
+@pytest.mark.slow
 async def test_strong_query_right_after_the_join_waits_for_the_store(members: Members) -> None:
     member = await members.start()
     await member.group.execute(ONE)
@@ -135,6 +137,7 @@ async def test_strong_query_right_after_the_join_waits_for_the_store(members: Me
     assert await member.join().query(VALUE) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot_at", [None, 50, 100])
 async def test_restarted_member_answers_100_without_a_quorum(
     members: Members, snapshot_at: int | None
@@ -155,6 +158,7 @@ async def test_restarted_member_answers_100_without_a_quorum(
     assert member.group.commit_index >= member.group.applied >= committed
 
 
+@pytest.mark.slow
 async def test_replay_in_several_slices_lets_queries_run_without_waiting_for_a_timer(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -171,6 +175,7 @@ async def test_replay_in_several_slices_lets_queries_run_without_waiting_for_a_t
     assert await answer == 100
 
 
+@pytest.mark.slow
 async def test_sole_voter_does_not_answer_from_an_old_hint(members: Members) -> None:
     member = await members.start()
     await member.group.execute(ONE)
@@ -185,6 +190,7 @@ async def test_sole_voter_does_not_answer_from_an_old_hint(members: Members) -> 
     assert await member.group.query(VALUE, Consistency.WEAK) == 100
 
 
+@pytest.mark.slow
 async def test_sole_voter_that_restarts_on_a_full_disk_answers_from_its_hint(
     members: Members,
 ) -> None:
@@ -207,6 +213,7 @@ async def test_sole_voter_that_restarts_on_a_full_disk_answers_from_its_hint(
     assert (await member.group.execute(ONE)).result == 101
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_hint", [True, False])
 async def test_snapshot_after_a_restart_fails_without_a_leader(
     members: Members, has_hint: bool
@@ -226,6 +233,7 @@ async def test_snapshot_after_a_restart_fails_without_a_leader(
     await member.group.snapshot()
 
 
+@pytest.mark.slow
 async def test_restarted_member_with_an_encrypted_store_answers_without_a_quorum(
     members: Members,
 ) -> None:
@@ -236,6 +244,7 @@ async def test_restarted_member_with_an_encrypted_store_answers_without_a_quorum
     assert await weak_value(member) == 100
 
 
+@pytest.mark.slow
 async def test_collection_gains_the_remembered_state_without_a_quorum(members: Members) -> None:
     def open_users(member: Member) -> Any:
         return Dict.writer(
@@ -262,6 +271,7 @@ async def test_collection_gains_the_remembered_state_without_a_quorum(members: M
     await alone.close()
 
 
+@pytest.mark.slow
 async def test_weak_query_sees_no_state_in_the_middle_of_the_replay(members: Members) -> None:
     member, *_ = await count_to_100(members)
     await members.stop()
@@ -271,6 +281,7 @@ async def test_weak_query_sees_no_state_in_the_middle_of_the_replay(members: Mem
     assert await answer == 100
 
 
+@pytest.mark.slow
 async def test_closed_or_crashed_member_answers_from_its_hint_and_not_from_its_uncommitted_tail(
     members: Members, tmp_path: Path
 ) -> None:
@@ -291,6 +302,7 @@ async def test_closed_or_crashed_member_answers_from_its_hint_and_not_from_its_u
     assert await weak_value(member) == 100
 
 
+@pytest.mark.slow
 async def test_close_remembers_commits_that_were_not_applied_yet(members: Members) -> None:
     leader, follower, _ = await count_to_100(members)
     applier_of(follower.group).stop()
@@ -302,6 +314,7 @@ async def test_close_remembers_commits_that_were_not_applied_yet(members: Member
     assert await weak_value(follower) == 101
 
 
+@pytest.mark.slow
 async def test_member_that_restarts_before_it_has_caught_up_still_waits(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -342,6 +355,7 @@ async def test_hint_shares_the_sync_of_the_watermark(
     assert stored_hint(member).entry.index == member.group.applied
 
 
+@pytest.mark.slow
 async def test_hint_must_be_confirmed_by_a_trusted_log_of_its_cluster(members: Members) -> None:
     member, *_ = await members.form(3)
     await member.group.execute_many([ONE] * 3)
@@ -376,6 +390,7 @@ async def test_hint_must_be_confirmed_by_a_trusted_log_of_its_cluster(members: M
     assert refused == dict.fromkeys(refused, LogId())
 
 
+@pytest.mark.slow
 async def test_hint_in_a_suspect_tail_is_not_used(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -399,6 +414,7 @@ async def test_hint_in_a_suspect_tail_is_not_used(
     assert view.suspect_index >= stored_hint(member).entry.index > view.last_index
 
 
+@pytest.mark.slow
 async def test_member_stops_answering_when_its_peers_prove_that_its_disk_was_rolled_back(
     members: Members, tmp_path: Path
 ) -> None:
@@ -416,6 +432,7 @@ async def test_member_stops_answering_when_its_peers_prove_that_its_disk_was_rol
     await assert_waits(member)
 
 
+@pytest.mark.slow
 async def test_member_stops_if_a_leader_contradicts_the_entry_of_its_hint(
     members: Members, tmp_path: Path
 ) -> None:
@@ -455,6 +472,7 @@ def _restore(member: Member) -> None:
     asyncio.run(Operator.restore(backup, "sqlite", data_dir=member.directory, new_cluster=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", [_reset, _recover, _restore])
 async def test_hint_from_before_an_operation_on_the_log_is_not_used(
     members: Members, operation: Callable[[Member], None]
@@ -475,6 +493,7 @@ async def test_hint_from_before_an_operation_on_the_log_is_not_used(
         assert await weak_value(member) == 100
 
 
+@pytest.mark.slow
 async def test_copied_store_waits_until_the_member_has_caught_up_on_it(members: Members) -> None:
     member, *others = await count_to_100(members, ON_NETWORK)
     await members.stop()
@@ -489,6 +508,7 @@ async def test_copied_store_waits_until_the_member_has_caught_up_on_it(members: 
     assert await weak_value(member) == 100
 
 
+@pytest.mark.slow
 async def test_replay_up_to_the_hint_runs_no_task(members: Members) -> None:
     post_office.reset()
     post_office.STUCK.add("slow")
@@ -503,6 +523,7 @@ async def test_replay_up_to_the_hint_runs_no_task(members: Members) -> None:
     assert not post_office.RUNS
 
 
+@pytest.mark.slow
 async def test_weak_query_of_a_client_waits_for_the_replay_and_needs_no_quorum(
     members: Members,
 ) -> None:
@@ -526,6 +547,7 @@ async def test_weak_query_of_a_client_fails_on_a_member_without_a_state(members:
             await client.query(VALUE, Consistency.WEAK, timeout=1)
 
 
+@pytest.mark.slow
 async def test_client_without_a_quorum_moves_to_the_member_that_has_loaded_its_state(
     members: Members,
 ) -> None:
@@ -540,6 +562,7 @@ async def test_client_without_a_quorum_moves_to_the_member_that_has_loaded_its_s
         assert await client.query(VALUE, Consistency.WEAK) == 100
 
 
+@pytest.mark.slow
 async def test_replay_by_newer_code_shows_the_version_in_force(members: Members) -> None:
     member, *_ = await members.form(3, machine=V1)
     await member.group.execute(Add(100))
@@ -550,6 +573,7 @@ async def test_replay_by_newer_code_shows_the_version_in_force(members: Members)
         await member.group.query(Cents(), Consistency.WEAK)
 
 
+@pytest.mark.slow
 async def test_replay_by_code_that_is_too_old_answers_nothing(members: Members) -> None:
     member, *_ = await members.form(3, machine=V1)
     for each in members:
@@ -562,6 +586,7 @@ async def test_replay_by_code_that_is_too_old_answers_nothing(members: Members) 
     assert isinstance(raised.value.__cause__, GroupMismatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_quorum", [False, True])
 async def test_code_that_does_not_fit_the_replayed_state_neither_answers_nor_comes_online(
     members: Members, has_quorum: bool

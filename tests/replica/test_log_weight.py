@@ -53,6 +53,7 @@ async def test_only_small_entries_make_a_snapshot_due_sooner(
     assert size == pytest.approx(share * STATE, rel=0.2)
 
 
+@pytest.mark.slow
 async def test_rows_in_a_file_make_no_snapshot_due_sooner(members: Members) -> None:
     member = await members.add(
         machine=Notes, snapshots={"size": 1000}, steps=lambda stage: stage.with_row_storage("file")
@@ -82,7 +83,7 @@ async def test_log_reaches_back_as_far_as_without_the_weight(members: Members) -
     assert view.pruned_index > first, "a requested snapshot must prune as `keep` says"
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(1, 450), (10_000, 1)])
 async def test_log_keeps_its_bytes_when_entries_change_their_size(
     members: Members, before: int, after: int

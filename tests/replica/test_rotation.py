@@ -67,6 +67,7 @@ async def add(member: Member, key: str) -> int:
     return int((await member.group.execute(Counter.Increment(1), idempotency_key=key)).result)
 
 
+@pytest.mark.slow
 async def test_rotation_keeps_bonds_and_state_and_never_sends_the_new_key(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,6 +117,7 @@ async def test_finish_removes_a_leader_without_the_new_key_and_keeps_it_out(
     await until(lambda: thief.peer in voters(one.group))
 
 
+@pytest.mark.slow
 async def test_finish_is_refused_unless_the_new_key_has_a_quorum(members: Members) -> None:
     one, two, _ = await form_with_keys(members, BOTH, KEY, KEY)
     with pytest.raises(GroupError, match=rf"would lose the quorum: 2 of 3 .*{two.peer.short}"):
@@ -125,6 +127,7 @@ async def test_finish_is_refused_unless_the_new_key_has_a_quorum(members: Member
     assert accepted_by(one) == (NEW, KEY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("honest_key", [KEY, BOTH], ids=["before", "during"])
 async def test_old_key_cannot_retire_any_key(members: Members, honest_key: GroupKey) -> None:
     thief, one, two = await form_with_keys(members, KEY.successor(), honest_key, honest_key)
@@ -139,6 +142,7 @@ async def test_old_key_cannot_retire_any_key(members: Members, honest_key: Group
         assert (accepted_by(member), member.group.config.keys.floor) == (honest_key.keys, 0)
 
 
+@pytest.mark.slow
 async def test_retired_key_stays_retired_after_a_restart(members: Members) -> None:
     one, two, thief = await form_with_keys(members, BOTH, BOTH, KEY)
     await one.group.finish_key_rotation()
@@ -198,6 +202,7 @@ async def test_unrelated_key_is_refused_with_the_remedy(members: Members) -> Non
     assert accepted_by(member) == (KEY,)
 
 
+@pytest.mark.slow
 async def test_client_with_a_new_credential_finds_the_member_that_has_the_key(
     members: Members,
 ) -> None:

@@ -13,7 +13,7 @@ from mosaik.storage.snapshots import file, stalls
 from tests.replica.snapshots.sole_voter import ONE, FlakyStore, Gate, Probe, running
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name"),
     [

@@ -121,6 +121,7 @@ async def test_working_backup_keeps_its_last_entries_although_nothing_is_spare(
     assert inventory(member.group).pruned_index == shipped
 
 
+@pytest.mark.slow
 async def test_pin_of_a_hung_upload_ends_once_nothing_is_spare(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,6 +134,7 @@ async def test_pin_of_a_hung_upload_ends_once_nothing_is_spare(
         assert inventory(group).pruned_index
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_room", [True, False])
 async def test_log_is_kept_for_a_recovering_member_only_while_the_volume_has_room(
     members: Members, monkeypatch: pytest.MonkeyPatch, has_room: bool

@@ -71,6 +71,7 @@ def test_record_of_0_13_matches_only_its_own_store() -> None:
     assert not same_location(recorded, location_of(f"{url}b"))
 
 
+@pytest.mark.slow
 def test_node_accepts_a_new_secret_and_shows_none(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     add(NODE, URL)
@@ -88,6 +89,7 @@ def test_data_directory_holds_no_secret() -> None:
     assert b"HIDE" not in stored
 
 
+@pytest.mark.slow
 def test_reset_of_a_copy_with_the_same_masked_url_spares_the_record() -> None:
     add(NODE, URL)
     assert main(["log", "copy", URL, OTHER_TENANT, "--data-dir", "node"]) == 0

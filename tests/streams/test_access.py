@@ -180,6 +180,7 @@ async def test_bad_frame_of_a_consumer_closes_only_its_channel(nodes: Nodes) -> 
     assert await consumer.recv() == 1
 
 
+@pytest.mark.slow
 async def test_ends_with_different_types_are_both_told(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:

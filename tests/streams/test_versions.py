@@ -157,6 +157,7 @@ EDITS: dict[str, tuple[Any, ...]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("edit", EDITS)
 async def test_each_kind_of_addition_works_in_both_directions(nodes: Nodes, edit: str) -> None:
     old_type, new_type, old, new, only_new = EDITS[edit]

@@ -75,6 +75,7 @@ def harness(cls):
     return harness
 
 
+@pytest.mark.slow_variants
 def test_edit_of_a_record_raises(harness, cls):
     machine = harness.machine
     for job in machine.jobs[1], machine.table[1], machine.held[0].job, machine.last:
@@ -86,6 +87,7 @@ def test_edit_of_a_record_raises(harness, cls):
     assert not SUBCLASSES
 
 
+@pytest.mark.slow_variants
 def test_record_acts_as_the_real_one(harness, cls):
     job = harness.machine.jobs[1]
     assert isinstance(job, cls)
@@ -105,6 +107,7 @@ def test_model_keeps_its_methods(harness):
     assert job.model_copy(update={"state": "done"}, deep=True) == Model(state="done")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "take", [copy.copy, copy.deepcopy, lambda it: pickle.loads(pickle.dumps(it))]
 )
@@ -123,6 +126,7 @@ class OtherPacked(msgspec.Struct, tag=True):
     pass
 
 
+@pytest.mark.slow_variants
 def test_record_can_be_passed_as_a_member_of_a_union(harness, cls):
     other = OtherPacked if cls is Packed else Other
 

@@ -401,6 +401,7 @@ def test_fixture_kills_leftover_nodes_and_fails_test(tmp_path: Path) -> None:
         os.kill(int(pid), 0)
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.mosaik(nodes=1, storage="memory")
 async def test_fixture_is_available_in_this_project(cluster: Cluster) -> None:

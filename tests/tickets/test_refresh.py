@@ -88,6 +88,7 @@ async def test_refreshing_unexpired_tokens_keeps_a_token_of_another_purpose(node
         assert {other, fresh} <= set(node.discovery().me().tickets)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [0, 8], ids=["peers are behind", "issuer is ahead"])
 async def test_repeated_renewal_keeps_a_ticket_that_peers_accept(
     members: Members, node: Network, monkeypatch: pytest.MonkeyPatch, ahead: int

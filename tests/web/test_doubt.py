@@ -75,6 +75,7 @@ async def test_watch_is_unavailable(members: Members) -> None:
     assert await answers_of(reading) == [UNAVAILABLE]
 
 
+@pytest.mark.slow
 async def test_sent_commands_may_have_taken_effect(members: Members) -> None:
     _, follower, _ = await members.form(3, STABLE)
     group = follower.group
@@ -104,6 +105,7 @@ async def test_transaction_has_taken_effect_if_only_reading_its_results_fails(
     assert await answers_of(kv.transaction(then=[Put("a", b""), Range("k", "l")])) == [UNKNOWN]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("method", "step"),
     [("upgrade", "upgrade"), ("reconfigure", "reconfigure"), ("purge", "follow_purge")],

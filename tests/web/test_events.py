@@ -94,6 +94,7 @@ def with_revision(event_id: str | None, revision: int) -> str:
     return "-".join([cluster, str(revision), *signature])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_since", [True, False])
 async def test_forged_id_gets_no_event_from_before_the_start(kv: KV, has_since: bool) -> None:
     browser = Browser()
@@ -118,6 +119,7 @@ async def test_id_from_before_since_gives_a_reset_and_the_events_after_since(kv:
     assert browser.seen == ["reset", "welcome"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["prefix", "exact", "since"])
 async def test_id_of_another_watch_does_not_rewind_a_stream(kv: KV, other: str) -> None:
     browser = Browser()
@@ -133,6 +135,7 @@ async def test_id_of_another_watch_does_not_rewind_a_stream(kv: KV, other: str) 
     assert browser.seen == ["reset"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("age", "seen"), [(299, "missed"), (-299, "missed"), (601, "reset"), (-601, "reset")]
 )

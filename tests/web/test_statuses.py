@@ -66,6 +66,7 @@ def test_only_plain_rejections_show_their_message() -> None:
     assert http_error(KeyError("secret")) == HttpError(500, False, "internal error")
 
 
+@pytest.mark.slow
 def test_no_rejection_that_mosaik_raises_shows_its_message() -> None:
     root = Path(errors.__file__).parent
     sources = {it.relative_to(root).as_posix(): it.read_text("utf-8") for it in root.rglob("*.py")}

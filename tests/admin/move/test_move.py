@@ -91,6 +91,7 @@ def remote(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         yield server.url(tmp_path)
 
 
+@pytest.mark.slow
 def test_printed_line_moves_all_groups_there_and_back(node: Path) -> None:
     assert start(node, "sqlite", printed_source(node, "sqlite"), groups=1) == [2]
     assert not (node / "lmdb").exists()
@@ -100,6 +101,7 @@ def test_printed_line_moves_all_groups_there_and_back(node: Path) -> None:
     assert not [*node.glob("sqlite*")]
 
 
+@pytest.mark.slow
 def test_mosaik_node_moves_no_log_to_a_temporary_file_system(
     node: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,6 +156,7 @@ def test_postponed_move_ignores_unrelated_group_and_accepts_override_with_target
     assert not (node / "lmdb").exists()
 
 
+@pytest.mark.slow
 def test_invalid_source_is_refused_with_the_name_of_the_setting(node: Path) -> None:
     for source in "lmbd", "data/lmdb":
         with pytest.raises(MosaikError, match=rf"^\[storage\] move_from: .*'{source}'"):
@@ -174,6 +177,7 @@ async def test_client_with_settings_of_members_starts() -> None:
         assert not network.durable
 
 
+@pytest.mark.slow
 def test_source_that_is_the_target_is_warned_of(
     node: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -182,6 +186,7 @@ def test_source_that_is_the_target_is_warned_of(
     assert caplog.text.count("MOSAIK_STORAGE__URL") == 2
 
 
+@pytest.mark.slow
 def test_other_backend_at_path_of_source_is_not_called_corrupt(node: Path) -> None:
     require("rocksdb")
     with pytest.raises(ConfigError, match="choose a path outside"):

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
 
+import pytest
+
 from mosaik import Machine, command
 from mosaik.admin.state import StateReader
 from mosaik.admin.state.text import to_json
@@ -53,6 +55,7 @@ def changes(reader: StateReader, attribute: str) -> list[tuple[Any, Any, Any]]:
     return [(it.key, it.before, it.after) for it in reader.history(attribute)]
 
 
+@pytest.mark.slow
 async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path: Path) -> None:
     reader = await backed_up(tmp_path)
     state = reader.state()
@@ -68,6 +71,7 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
     assert changes(reader, "stock") == [("hay", 5, 4), ("hay", 4, 5)]
 
 
+@pytest.mark.slow
 async def test_default_that_the_spec_lacks_is_shown_from_its_row(tmp_path: Path) -> None:
     earlier = kind_of(Shop()).code.spec(1)
     with patch.multiple(

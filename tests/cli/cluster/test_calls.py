@@ -135,6 +135,7 @@ async def test_execute_of_a_failing_command_says_that_it_had_no_effect(run: Run)
     assert json.loads(await run("query", "history")) == []
 
 
+@pytest.mark.slow
 async def test_renamed_command_has_both_names_and_its_error_is_escaped(run: Run) -> None:
     for name in "refuse", "decline":
         printed = await run("execute", name, json.dumps({"reason": "a\x1b]0;b\x07\x9b"}), status=1)
@@ -143,6 +144,7 @@ async def test_renamed_command_has_both_names_and_its_error_is_escaped(run: Run)
     assert Credential.from_file("web.key").allow == ("grid", "refuse")
 
 
+@pytest.mark.slow
 async def test_execute_with_the_same_idempotency_key_applies_once(run: Run) -> None:
     arguments = json.dumps({"order": {"count": 2, "id": str(uuid4())}})
     for _ in range(2):
@@ -171,6 +173,7 @@ async def test_invalid_or_rejected_call_says_why_and_changes_nothing(run: Run) -
     assert await run("query", "history") == "[]\n"
 
 
+@pytest.mark.slow
 async def test_arguments_are_built_by_their_constructors_with_tags_and_base64(run: Run) -> None:
     line = {"_sku": "tea", "count": 1, "payment": {"_type": "Withdrawal", "memo": "YQ=="}}
     assert json.loads(await run("query", "echo", json.dumps({"line": line}))) == [

@@ -32,6 +32,7 @@ def unused_after(*lines: str, directory: Path) -> set[str]:
     return {name for name in UNUSED if f"mosaik.{name}" in loaded}
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_status_of_a_running_group_loads_no_server(members: Members, tmp_path: Path) -> None:
     KEY.write_file(tmp_path / "group.key")
@@ -47,6 +48,7 @@ def test_other_commands_of_an_operator_load_no_server(tmp_path: Path) -> None:
     assert unused_after(*(f"{name} --help" for name in names), directory=tmp_path) == set()
 
 
+@pytest.mark.slow
 def test_defining_a_machine_loads_no_server() -> None:
     program = "import sys, mosaik\nclass It(mosaik.Machine, name='it'): ...\nprint(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()

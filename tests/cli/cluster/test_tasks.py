@@ -71,6 +71,7 @@ async def test_commands_list_retry_and_cancel_tasks(project: Project) -> None:
         assert json.loads((await project.run("task release --json"))[1]) == {"released": False}
 
 
+@pytest.mark.slow
 async def test_secrets_of_a_task_and_of_its_returned_command_are_masked(project: Project) -> None:
     reset()
     project.edit({}, OFFICE)
@@ -90,6 +91,7 @@ async def test_secrets_of_a_task_and_of_its_returned_command_are_masked(project:
         assert secret.encode().hex() not in text
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("edit", "expected"),
     [

@@ -166,6 +166,7 @@ def test_new_cluster_applies_only_to_selected_group(
     assert logs[other.group.hex()]["cluster_id"] != CLUSTER_ID.hex()
 
 
+@pytest.mark.slow
 def test_restore_warns_when_data_dir_has_no_key(tmp_path: Path, capsys: Capsys) -> None:
     _, file = make_backup(tmp_path, capsys)
     arguments = ["log", "restore", str(file), "sqlite", "--data-dir", str(tmp_path / "mistyped")]
@@ -180,6 +181,7 @@ def test_restore_warns_when_data_dir_has_no_key(tmp_path: Path, capsys: Capsys) 
     assert "has no node key" not in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [[], ["--new-cluster", "--yes"]])
 def test_restored_replica_is_said_to_need_its_cluster(
     flags: list[str], tmp_path: Path, capsys: Capsys
@@ -358,6 +360,7 @@ def test_reset_of_one_group_keeps_other_groups(tmp_path: Path, capsys: Capsys) -
     assert logs[IDENTITY.group.hex()]["entries"] == 1000
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("as_json", [False, True])
 def test_reset_reports_discarded_logs_when_later_one_fails(
     as_json: bool, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch

@@ -65,7 +65,7 @@ def where() -> Iterator[Where]:
         each.close()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("one", "other"), list(pairwise([*BACKENDS, BACKENDS[0]])))
 @pytest.mark.usefixtures("file_plugin")
 def test_round_trip_between_backends_preserves_log(

@@ -38,6 +38,7 @@ class Renamed(Tokens, name="renamed"):
     pass
 
 
+@pytest.mark.slow
 async def test_dump_shows_each_command_with_its_outcome(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -85,7 +86,7 @@ async def test_rebind_accepts_only_a_machine_of_the_same_kind(
             rebind_store("sqlite", node, identity, new())
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize("tool", ["restore", "recover"])
 async def test_new_cluster_keeps_the_effects_and_runs_its_hook_once(

@@ -191,6 +191,7 @@ def test_rebind_does_not_create_missing_node_key(
     assert not list((tmp_path / "other").iterdir())
 
 
+@pytest.mark.slow
 def test_rebind_moves_the_log_to_an_unrelated_key(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -48,6 +48,7 @@ def zero_marked_pages(node: Path, size: int) -> None:
         file.write_bytes(content)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_one_group", [True, False], ids=["one-group", "all-groups"])
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_reset_of_a_zeroed_page_names_the_other_groups_and_a_remedy_that_works(

@@ -139,6 +139,7 @@ async def test_backup_of_all_groups_restores_with_one_command(path: Path) -> Non
         assert await counter.query(Counter.Value()) == 7
 
 
+@pytest.mark.slow
 async def test_named_group_has_its_current_name_in_the_status_and_the_data_directory(
     path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

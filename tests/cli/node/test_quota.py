@@ -120,6 +120,7 @@ async def keepers(monkeypatch: pytest.MonkeyPatch, members: Members) -> AsyncIte
     await asyncio.gather(*keepers.tasks.values(), return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_default_quota_fits_a_majority_of_the_voters(keepers: Keepers) -> None:
     await keepers.start(a=3000, b=1000, c=2000)
     await until(

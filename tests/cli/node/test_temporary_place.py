@@ -53,6 +53,7 @@ async def count(
         return (await group.execute(Counter.Increment(1))).result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["the store", "the data directory"])
 async def test_new_log_is_refused_at_every_start(
     temporary: Path, tmp_path: Path, what: str
@@ -69,6 +70,7 @@ async def test_new_log_is_refused_at_every_start(
     assert await count(disk, url_of("sqlite", disk)) == 1
 
 
+@pytest.mark.slow
 async def test_existing_log_is_opened_but_gets_no_new_neighbour(temporary: Path) -> None:
     assert await count(temporary, "sqlite", is_embedded=True) == 1
     assert await count(temporary, "sqlite") == 2
@@ -92,6 +94,7 @@ def write_config(directory: Path) -> Path:
     return directory / "mosaik.toml"
 
 
+@pytest.mark.slow
 async def test_member_is_refused_unless_a_test_has_chosen_its_file(temporary, monkeypatch):
     monkeypatch.setattr("mosaik.web.member._is_under_pytest", lambda: False)  # as in a server
     member = Member(Counter, write_config(temporary))
@@ -114,6 +117,7 @@ def test_blocking_node_from_a_file_is_refused(temporary):
         group.when().online()
 
 
+@pytest.mark.slow
 @needs_posix("symbolic links")
 async def test_only_a_deployed_node_refuses_a_new_log_inside_a_release(tmp_path):
     write_config(tmp_path / "1")

@@ -83,6 +83,7 @@ def test_plan_is_incomplete_when_corrupt_tail_hides_configurations(tmp_path: Pat
     assert not plan.complete
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("promoted", [True, False])
 def test_plan_is_incomplete_when_corrupt_learner_may_be_promoted(
     tmp_path: Path, promoted: bool
@@ -111,7 +112,7 @@ def test_plan_refuses_to_discard_longer_repairable_log(tmp_path: Path) -> None:
     assert make_plan([short]).chosen == short, "the corrupt store can be left out"
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2, 3, 4)])
 @pytest.mark.parametrize("shared_segment", [False, True])
 def test_plan_refuses_to_discard_longer_log_awaiting_repair(
@@ -171,6 +172,7 @@ def test_salvage_keeps_entries_before_corruption(
     assert "480 entries" in capsys.readouterr().out, "the last entry starts the new cluster"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("options", [["--new-cluster", "--yes"], []])
 def test_salvage_drops_reference_to_corrupt_configuration(
     tmp_path: Path, options: list[str]

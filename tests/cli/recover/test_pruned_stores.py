@@ -21,7 +21,7 @@ from tests.storage.support import hard
 Capsys = pytest.CaptureFixture[str]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("pruned", "snapshots"), [(40, (40, 60)), (LAST, (LAST,))])
 def test_apply_rewrites_chosen_snapshot_and_deletes_the_others(
     tmp_path: Path, pruned: int, snapshots: tuple[int, ...]
@@ -72,6 +72,7 @@ def test_plan_refuses_to_choose_shorter_log_for_lack_of_snapshot(tmp_path: Path)
     assert make_plan([longer.url, equal.url]).chosen == equal.url
 
 
+@pytest.mark.slow
 def test_apply_falls_back_to_older_snapshot_and_refuses_without_one(tmp_path: Path) -> None:
     node = Node(tmp_path / "a").fill()
     plan, older = make_plan([node.url]), node.files()[0]

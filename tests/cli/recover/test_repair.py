@@ -20,6 +20,7 @@ from tests.storage.support import end_of, entries, identity
 FOUR = (1, 2, 3, 4)
 
 
+@pytest.mark.slow
 def test_two_stores_repair_each_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Without a quorum there is no leader, so running nodes would not even read these entries."""
     short = survivor(tmp_path, 1, voters=FOUR, count=100)

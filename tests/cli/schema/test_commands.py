@@ -105,7 +105,7 @@ def Shop():
 """
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EDITS)
 async def test_file_and_group_predict_whether_a_node_starts(project: Project, name: str) -> None:
     changes, line = EDITS[name]
@@ -207,6 +207,7 @@ async def test_check_of_a_plain_state_machine_is_stricter(
     assert status == expected, text
 
 
+@pytest.mark.slow
 async def test_check_refuses_a_removed_command_while_a_timer_holds_it(project: Project) -> None:
     async with project.node() as group:
         plan = project.module.Shop.plan()
@@ -232,6 +233,7 @@ async def test_check_says_that_a_narrower_type_depends_on_the_data(project: Proj
     assert change["subject"] == "None in the type of Order.fax"
 
 
+@pytest.mark.slow
 async def test_check_against_a_group_answers_whether_the_data_fits(project: Project) -> None:
     project.edit(
         {
@@ -380,6 +382,7 @@ class Shop"""
     assert b"hunter2".hex() not in first
 
 
+@pytest.mark.slow
 async def test_additions_are_shown_while_pending_and_once_recorded(
     project: Project, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -406,7 +409,7 @@ async def test_additions_are_shown_while_pending_and_once_recorded(
     assert "records the default of Order.note" in text
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_inside", [True, False])
 @pytest.mark.parametrize("has_snapshot", [True, False])
 async def test_refusal_on_a_sole_node_has_a_remedy_that_works(

@@ -28,6 +28,7 @@ def test_check_makes_durability_conditional_and_leaves_the_bucket_as_it_was(
     assert [each.read_text() for each in tmp_path.rglob("*") if each.is_file()] == ["kept"]
 
 
+@pytest.mark.slow
 def test_check_fails_a_server_that_deletes_nothing(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

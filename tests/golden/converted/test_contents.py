@@ -159,6 +159,7 @@ async def test_empty_member_fetches_the_converted_state(members: Members) -> Non
         assert await second.timers.list() == await first.timers.list()
 
 
+@pytest.mark.slow
 async def test_recorded_defaults_and_namesakes_of_mosaiks_classes_keep_their_meaning(
     members: Members,
 ) -> None:
@@ -215,6 +216,7 @@ async def test_purged_group_keeps_its_keys_and_only_the_later_results(members: M
         assert await open_shop(shop) == [it for it in expected_notes() if it[0].startswith("late")]
 
 
+@pytest.mark.slow
 async def test_group_in_memory_keeps_the_keys_of_its_leases(members: Members) -> None:
     async with restored_node(members, are_timers_due=False) as member:
         kv = await member.start(group_named("memory", KeyValue()))
@@ -222,6 +224,7 @@ async def test_group_in_memory_keeps_the_keys_of_its_leases(members: Members) ->
         assert await kv.query(Get("late")) is not None
 
 
+@pytest.mark.slow
 async def test_full_table_in_a_snapshot_keeps_its_keys_and_its_limit(members: Members) -> None:
     async with restored_node(members, are_timers_due=False) as member:
         group = await member.start(group_named("keys", Counter()))

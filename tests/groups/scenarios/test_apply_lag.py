@@ -56,7 +56,7 @@ def first_choice_first(*followers: Member) -> list[Member]:
     return sorted(followers, key=lambda each: peers.index(each.peer))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @both_kinds
 async def test_closing_leader_avoids_a_restoring_voter(
     members: Members, machine: Any, call: Any
@@ -99,7 +99,7 @@ async def test_new_leader_knows_of_a_lag_that_began_before_its_term(members: Mem
         assert (healthy.group.is_leader, healthy.group.term) == (True, term + 1)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @both_kinds
 async def test_restoring_leader_hands_over(members: Members, machine: Any, call: Any) -> None:
     leader, slow, _ = await members.form(3, machine=machine)
@@ -229,6 +229,7 @@ async def test_member_that_lags_as_a_follower_too_hands_over_each_time(members: 
         assert healthy.group.is_leader
 
 
+@pytest.mark.slow
 async def test_lag_is_reported_on_both_sides_and_named_by_timeouts(members: Members) -> None:
     leader, slow, _ = await members.form(3, STABLE)
     with hold_applying(slow):
@@ -292,6 +293,7 @@ async def test_state_that_always_trails_a_little_causes_no_problem_or_handover(
     assert leader.group.term == term
 
 
+@pytest.mark.slow
 async def test_member_that_replays_its_log_is_behind_before_the_limit(members: Members) -> None:
     leader, slow, _ = await members.form(3, STABLE)
     await leader.group.execute(ONE)

@@ -64,6 +64,7 @@ async def test_two_clusters_with_commands_stay_separate(
     await until(lambda: len(consensus.clusters_with_commands()) == 2)
 
 
+@pytest.mark.slow
 async def test_every_node_reports_a_split_until_one_cluster_is_gone(members: Members) -> None:
     peers = [(await members.add(consensus=fast(bootstrap_expect=2))).peer for _ in range(4)]
     members.world.hub.partition(peers[:2], peers[2:])

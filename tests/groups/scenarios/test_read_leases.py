@@ -53,6 +53,7 @@ def query(cluster: Cluster, node: SimNode) -> Pending[Any]:
         return cluster.group(node).query(Counter.Value())
 
 
+@pytest.mark.slow
 def test_regular_queries_are_local_calls_on_every_member_after_the_first(cluster: Cluster) -> None:
     assert not any(query(cluster, node).done() for node in cluster.nodes)
     for _ in range(20):
@@ -73,6 +74,7 @@ def write_beside_reader(cluster: Cluster, reader: SimNode, count: int) -> list[f
     return seconds
 
 
+@pytest.mark.slow
 def test_holder_that_keeps_delaying_commits_has_no_lease_until_it_recovers(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,6 +93,7 @@ def test_holder_that_keeps_delaying_commits_has_no_lease_until_it_recovers(
     assert "read lease: 0.5 s, held by " in "".join(_lines(report))
 
 
+@pytest.mark.slow
 def test_holder_that_stalls_now_and_then_keeps_its_lease(cluster: Cluster) -> None:
     node = cluster.followers[0]
     for seconds in [node.disk.commit_seconds, (0.1, 0.1), node.disk.commit_seconds] * 12:
@@ -99,6 +102,7 @@ def test_holder_that_stalls_now_and_then_keeps_its_lease(cluster: Cluster) -> No
     assert query(cluster, node).done()
 
 
+@pytest.mark.slow
 def test_group_becomes_quiescent_between_leases(cluster: Cluster) -> None:
     with patch.object(Quiescence, "_is_worthwhile", return_value=True):  # As with several groups.
         for count, node in enumerate(cluster.nodes, 1):
@@ -108,7 +112,7 @@ def test_group_becomes_quiescent_between_leases(cluster: Cluster) -> None:
             cluster.execute(cluster.leader, Counter.Increment(1))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_isolated_holder_stops_answering_before_a_command_commits(
     cluster: Cluster, is_leader: bool
@@ -123,6 +127,7 @@ def test_isolated_holder_stops_answering_before_a_command_commits(
         value(cluster, holder)
 
 
+@pytest.mark.slow
 def test_query_of_client_needs_only_the_member_that_holds_a_lease(clients: Clients) -> None:
     cluster, client = clients.cluster, clients.new()
     assert client.run(lambda it: it.query(Counter.Value())) == 1
@@ -131,6 +136,7 @@ def test_query_of_client_needs_only_the_member_that_holds_a_lease(clients: Clien
     assert client.run(lambda it: it.query(Counter.Value())) == 1
 
 
+@pytest.mark.slow
 def test_lease_ends_during_a_suspension_that_the_loop_does_not_notice(cluster: Cluster) -> None:
     node, awake = cluster.followers[0], clocks.lease_time
     value(cluster, node)
@@ -150,6 +156,7 @@ async def test_query_that_waits_for_an_entry_of_a_lost_leader_asks_the_next_one(
     assert pending.result() == "result"
 
 
+@pytest.mark.slow
 async def test_caller_that_only_reads_lets_the_loop_run(members: Members) -> None:
     group = (await members.start(sole_voter())).group
     await group.reconfigure(read_lease=2)
@@ -160,6 +167,7 @@ async def test_caller_that_only_reads_lets_the_loop_run(members: Members) -> Non
     assert other.done()
 
 
+@pytest.mark.slow
 async def test_query_after_a_pause_of_one_lease_needs_a_round(members: Members) -> None:
     group = (await members.start(sole_voter())).group
     await group.reconfigure(read_lease=2)
@@ -170,6 +178,7 @@ async def test_query_after_a_pause_of_one_lease_needs_a_round(members: Members) 
     assert await pending == 0
 
 
+@pytest.mark.slow
 async def test_declared_lease_is_recorded_and_is_no_part_of_the_group_id(members: Members) -> None:
     member = await members.start(sole_voter(read_lease=0.02, max_voters=3))
     group = member.group

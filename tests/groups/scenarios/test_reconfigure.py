@@ -21,6 +21,7 @@ def timings(group: Group[Any, Any, Any]) -> list[_Timing]:
     return [timing for bond in bonds_of(group) for timing in bond._shared._timings]
 
 
+@pytest.mark.slow
 async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
     members: Members,
 ) -> None:

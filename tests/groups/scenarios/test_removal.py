@@ -42,6 +42,7 @@ async def test_remove_on_lagging_node_catches_up_first(members: Members) -> None
     assert newcomer.peer not in peers_in(leader.group)
 
 
+@pytest.mark.slow
 async def test_remove_of_just_crashed_leader_waits_for_election(members: Members) -> None:
     """The others still consider it the leader, and must elect another one first."""
     leader, one, other = await members.form(3, DISKLESS)
@@ -51,6 +52,7 @@ async def test_remove_of_just_crashed_leader_waits_for_election(members: Members
     assert leader.peer not in peers_in(other.group)
 
 
+@pytest.mark.slow
 async def test_remove_of_own_node_is_refused_with_hint(members: Members) -> None:
     _, follower, _ = await members.form(3, DISKLESS)
     with pytest.raises(GroupError, match=r"use leave\(\)"):

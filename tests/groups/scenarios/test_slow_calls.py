@@ -155,6 +155,7 @@ async def test_write_waits_for_at_most_two_slow_queries(
         assert (totals[0], totals[-1]) == (1, 3)
 
 
+@pytest.mark.slow
 async def test_write_passes_the_slow_queries_of_a_plain_state_machine(members: Members) -> None:
     async with stable_group(members, SlowCounter) as stack:
         client = await caller_of(members, "client", stack)
@@ -273,6 +274,7 @@ async def test_query_does_not_take_its_turn_on_a_state_that_is_being_restored(
         assert await asyncio.gather(*reports) == [0, 0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("slow_kind", "other_kind"),
     [("client", "client"), ("leader", "client"), ("follower", "leader"), ("client", "follower")],
@@ -297,6 +299,7 @@ async def test_write_passes_the_slow_commands_of_another_caller(
         assert await other.query(Meter.value()) == 15
 
 
+@pytest.mark.slow
 async def test_slow_commands_of_a_lone_caller_are_logged_once(members: Members) -> None:
     async with stable_group(members):
         leader = members[0].group

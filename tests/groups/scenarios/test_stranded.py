@@ -47,6 +47,7 @@ async def weak_value(member: Member) -> int:
     return value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_written", [False, True])
 async def test_stranded_member_is_reported_on_both_sides_and_leaves(
     members: Members, caplog: pytest.LogCaptureFixture, is_written: bool
@@ -71,6 +72,7 @@ async def test_stranded_member_is_reported_on_both_sides_and_leaves(
         await report_with(member.group, lambda each: not {*codes(each)} - {"ephemeral_store"})
 
 
+@pytest.mark.slow
 async def test_stranded_member_withholds_its_state_until_the_other_cluster_is_gone(
     members: Members,
 ) -> None:
@@ -87,6 +89,7 @@ async def test_stranded_member_withholds_its_state_until_the_other_cluster_is_go
     assert await weak_value(absent) == 100
 
 
+@pytest.mark.slow
 async def test_new_client_passes_over_a_stranded_member(members: Members) -> None:
     members.defaults.update(ON_NETWORK)
     absent = await strand_one(members, founders=2)
@@ -99,6 +102,7 @@ async def test_new_client_passes_over_a_stranded_member(members: Members) -> Non
             pass
 
 
+@pytest.mark.slow
 async def test_status_of_a_stranded_member_does_not_call_the_foreign_voters_up(
     members: Members,
 ) -> None:
@@ -110,6 +114,7 @@ async def test_status_of_a_stranded_member_does_not_call_the_foreign_voters_up(
     assert sum("other cluster" in each for each in lines) == 2
 
 
+@pytest.mark.slow
 async def test_stranded_member_keeps_what_may_be_the_only_copy_without_end_cluster(
     members: Members,
 ) -> None:
@@ -134,6 +139,7 @@ async def test_voter_without_a_quorum_keeps_its_log_unless_another_cluster_runs(
     assert "stranded" not in codes(await alone.group.inspect())
 
 
+@pytest.mark.slow
 async def test_voter_whose_cluster_only_holds_an_election_is_removed_as_usual(
     members: Members,
 ) -> None:

@@ -16,6 +16,7 @@ async def remedies(member: Member) -> dict[str, str]:
     return {each.code: each.remedy for each in (await member.group.inspect()).problems}
 
 
+@pytest.mark.slow
 async def test_learner_awaits_a_dead_voters_place_unless_it_has_been_ready(
     members: Members,
 ) -> None:
@@ -50,6 +51,7 @@ async def test_spare_that_cannot_reach_a_live_voter_becomes_ready(
     }
 
 
+@pytest.mark.slow
 async def test_restarted_majority_is_reported_everywhere_with_a_remedy_that_works(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -75,6 +77,7 @@ async def test_restarted_majority_is_reported_everywhere_with_a_remedy_that_work
     assert await survivor.group.query(Counter.Value(), Consistency.STRONG) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
 async def test_new_member_of_a_volatile_group_is_online_only_once_it_votes(
     members: Members, storage: str
@@ -90,6 +93,7 @@ async def test_new_member_of_a_volatile_group_is_online_only_once_it_votes(
     assert await new.group.query(Counter.Value()) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("storage", "consensus"),
     [("memory", {"leadership": Observer()}), ("memory", {"max_voters": 3}), ("sqlite", {})],

@@ -41,6 +41,7 @@ async def test_new_group_starts_at_the_version_of_its_nodes(members: Members) ->
         assert (await member.group.inspect()).machine_version == 2
 
 
+@pytest.mark.slow
 async def test_version_rises_with_the_last_node_and_old_entries_keep_their_meaning(
     members: Members,
 ) -> None:
@@ -153,6 +154,7 @@ class Durable(V2):
             super().migrate(version)
 
 
+@pytest.mark.slow
 async def test_durable_machine_resumes_in_the_version_in_force(members: Members) -> None:
     member = await members.start(machine=V1, consensus=MANUAL_UPGRADE)
     machine = Durable()
@@ -221,6 +223,7 @@ async def test_old_code_does_not_restore_a_newer_snapshot_from_the_leader(member
     assert late.machine.total == 0
 
 
+@pytest.mark.slow
 async def test_old_code_without_a_log_stops_before_it_becomes_a_member(members: Members) -> None:
     first = await members.start(machine=V2)
     assert isinstance(await start_error(await members.add(), machine=V1), GroupMismatch)
@@ -273,6 +276,7 @@ async def test_join_refuses_a_version_out_of_range(members: Members) -> None:
         await members.join(machine=Dated)
 
 
+@pytest.mark.slow
 async def test_activation_of_two_versions_migrates_twice(members: Members) -> None:
     class V3(V2):
         @property

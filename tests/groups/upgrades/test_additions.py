@@ -43,7 +43,7 @@ ADDITIONS: dict[str, tuple[Edit, str, str]] = {
 }
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ADDITIONS)
 def test_addition_is_stored_only_once_in_force_and_then_ends_the_way_back(kind: str) -> None:
     edit, statement, named = ADDITIONS[kind]
@@ -79,6 +79,7 @@ def test_member_of_a_flag_is_stored_only_once_in_force() -> None:
     harness.execute(statement)
 
 
+@pytest.mark.slow
 def test_class_without_room_for_what_it_once_stored_is_refused_by_its_name() -> None:
     harness: MachineHarness[Any] = MachineHarness(OLD)
     taxed = release(field("def __post_init__(self): self.tax = 1"))
@@ -107,6 +108,7 @@ def test_generic_model_may_become_a_dataclass() -> None:
     assert repr(dict(harness.machine.orders)) == "{'a': Order(cents=1), 'b': Order(cents=2)}"
 
 
+@pytest.mark.slow
 async def test_sole_node_has_its_additions_in_force_before_it_serves(members: Members) -> None:
     member = await members.start(machine=OLD)
     await member.restart(machine=release(attribute("sold: int = 0")))
@@ -120,6 +122,7 @@ async def test_sole_node_has_its_additions_in_force_before_it_serves(members: Me
     assert "field Order.note" in str(error)
 
 
+@pytest.mark.slow
 async def test_addition_waits_for_upgrade_without_auto_upgrade(members: Members) -> None:
     member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
     await member.restart(machine=NOTED)
@@ -132,6 +135,7 @@ async def test_addition_waits_for_upgrade_without_auto_upgrade(members: Members)
     assert await read(member, "self.limit") == "11"
 
 
+@pytest.mark.slow
 async def test_default_is_recorded_before_a_command_can_store_it(members: Members) -> None:
     member = await members.start(machine=OLD, consensus=MANUAL_UPGRADE)
     await member.stop()
@@ -172,6 +176,7 @@ async def test_addition_waits_until_every_member_runs_the_same(members: Members)
     assert await read(second, "self.limit") == "11"
 
 
+@pytest.mark.slow
 async def test_added_command_can_be_rolled_back_unless_a_timer_holds_it(members: Members) -> None:
     member = await members.start(machine=OLD)
     await (await member.restart(machine=REFUNDING)).execute(REFUNDING.refund())
@@ -198,6 +203,7 @@ async def test_group_that_starts_during_a_rollout_takes_the_older_schema(
     assert await read(third, "self.orders['a']") == "Order(cents=1)"
 
 
+@pytest.mark.slow
 async def test_group_whose_leader_restarts_during_the_bootstrap_starts_with_a_schema(
     members: Members,
 ) -> None:
@@ -211,6 +217,7 @@ async def test_group_whose_leader_restarts_during_the_bootstrap_starts_with_a_sc
     assert (member.group.machine_version, revision(member)) == (2, 0)
 
 
+@pytest.mark.slow
 async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_older_version(
     members: Members,
 ) -> None:
@@ -226,6 +233,7 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
     assert spec == replace(applier_of(older.group).code.declaration, protocol=spec.protocol)
 
 
+@pytest.mark.slow
 async def test_node_replays_a_spec_whose_class_was_renamed_since(members: Members) -> None:
     sale = "Order", "Sale"
     refund = "class Shop(", "@dataclass\nclass Refund:\n    cents: int\n\nclass Shop("
@@ -236,6 +244,7 @@ async def test_node_replays_a_spec_whose_class_was_renamed_since(members: Member
     assert await read(member, "self.orders['a']") == "Sale(cents=1)"
 
 
+@pytest.mark.slow
 async def test_attribute_gets_another_type_only_after_it_was_retired(members: Members) -> None:
     as_set = "limit: int = 10", "limit: set[int] = set()"
     member = await members.start(machine=OLD)
@@ -263,6 +272,7 @@ async def test_addition_that_is_too_large_for_the_log_leaves_the_group_running(
     await run(member, "self.limit += 1")
 
 
+@pytest.mark.slow
 async def test_new_attribute_that_a_migration_only_reads_can_be_removed(members: Members) -> None:
     member = await members.start(machine=OLD)
     await run(member, "pass")

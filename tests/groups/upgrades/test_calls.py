@@ -30,7 +30,7 @@ RETYPED = release(SOURCE, *EDITS, ("bool = False", "str = 'yes'"))
 PLAIN = release(SOURCE, ("class Request(BaseModel)", "@dataclass\nclass Request"))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader_new", [False, True])
 def test_only_the_calls_that_need_an_addition_wait_for_every_member(is_leader_new: bool) -> None:
     early = {
@@ -59,6 +59,7 @@ def test_only_the_calls_that_need_an_addition_wait_for_every_member(is_leader_ne
         assert group.calls() == ["a", "b", "a", "b", "c", "x!"]
 
 
+@pytest.mark.slow
 def test_refused_call_leaves_its_key_unused() -> None:
     with rollout() as group:
         old, new, _ = group.nodes
@@ -121,6 +122,7 @@ def test_timer_of_a_new_leader_fires_on_an_old_one() -> None:
         assert group.calls() == ["a"]
 
 
+@pytest.mark.slow
 def test_removed_command_is_refused_without_an_effect() -> None:
     with rollout() as group:
         old, new, _ = group.nodes
@@ -155,6 +157,7 @@ def test_calls_and_timers_survive_a_change_between_model_and_dataclass(
         assert group.calls()[-1] == "timer"
 
 
+@pytest.mark.slow
 def test_client_queries_older_and_newer_members() -> None:
     with rollout() as group:
         old, new = group.client(OLD), group.client(NEW)

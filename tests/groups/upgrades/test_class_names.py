@@ -23,6 +23,7 @@ PLANS = (
 STORE_PLANS = "self.plans[Plan.FREE] = Plan.FREE; self.seen.add((Plan.FREE, 1)); self.sums['a']"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", [("NEW", "PAID"), ("OPEN", "PAID")])
 def test_enum_is_read_after_another_one_of_its_name_is_added(members: tuple[str, str]) -> None:
     first, both = status("A", "OPEN", "DONE"), status("B", *members)
@@ -42,6 +43,7 @@ def test_enum_may_gain_a_member_while_another_one_of_its_name_is_added() -> None
     assert read(harness, "self.of_A['a'] is A.Status.OPEN") == "True"
 
 
+@pytest.mark.slow
 def test_renamed_classes_are_read_in_keys_and_factories_beside_similar_ones() -> None:
     harness: Harness = MachineHarness(release(*PLANS))
     run(harness, STORE_PLANS)

@@ -42,7 +42,7 @@ EDITS = {
 }
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EDITS)
 @pytest.mark.parametrize("members", [1, 3])
 def test_edited_query_of_an_old_client_is_served_by_old_code_or_refused(
@@ -71,6 +71,7 @@ def test_command_whose_result_was_retyped_since_is_not_sent() -> None:
         assert client.run(lambda it: it.query(OLD.Shop.paid_so_far())) == 0
 
 
+@pytest.mark.slow
 def test_client_whose_command_takes_another_enum_is_refused() -> None:
     taken = ("cents: int", "cents: int, speed: Speed")
     with rollout(release(SOURCE, taken)) as group:

@@ -26,6 +26,7 @@ def put(argument: str, body: str) -> Edit:
 PUT_ORDER = put("order: Order", "self.orders['a'] = order")
 
 
+@pytest.mark.slow
 def test_indexed_rows_that_do_not_fit_can_be_replaced_and_deleted() -> None:
     old = field("plan: Plan = Plan.FREE"), BY_CENTS
     harness = started("self.orders.update(a=Order(1), b=Order(3, Plan.PRO))", *old)
@@ -81,6 +82,7 @@ def test_model_in_a_command_is_told_to_keep_its_extra_fields() -> None:
         deploy(harness, PUT_ORDER)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("factory", ["functools.partial(int, 5)", "Start.five"])
 def test_factory_may_become_a_partial_or_a_method(factory: str) -> None:
     harness = started("pass", attribute("it: dict[str, int] = defaultdict(lambda: 5)"))
@@ -182,7 +184,7 @@ MARKS = {
 }
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("mark", MARKS)
 @pytest.mark.parametrize("marked", [0, 1])
 @pytest.mark.timeout(60)

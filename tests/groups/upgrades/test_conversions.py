@@ -87,12 +87,13 @@ def check_place(of: str, default: str, contents: str, old: str = "str") -> None:
         assert shown(each) == expected["Kind"][step]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES, ids=lambda it: it[0])
 def test_text_is_a_member_for_new_code_and_stays_text_for_old(place: tuple[str, str, str]) -> None:
     check_place(*place)
 
 
+@pytest.mark.slow
 def test_literal_becomes_a_member_too() -> None:
     check_place(*PLACES[2], old="typing.Literal['web', 'shop']")
 
@@ -107,6 +108,7 @@ def with_rows(old: Any, count: int) -> Harness:
     return harness
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, pytest.param(600, marks=pytest.mark.slow)])
 def test_indexed_field_and_its_earlier_default_become_members(count: int) -> None:
     harness = with_rows(code("str"), count)

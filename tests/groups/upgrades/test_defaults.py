@@ -22,7 +22,7 @@ ATTRIBUTES = {
 }
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_added", [False, True])
 @pytest.mark.parametrize("kind", ATTRIBUTES)
 def test_attribute_keeps_its_value_when_its_default_is_edited(kind: str, is_added: bool) -> None:
@@ -54,7 +54,7 @@ FIELDS = {
 }
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", FIELDS)
 def test_field_keeps_its_value_when_its_default_is_edited(kind: str) -> None:
     old, new, value = FIELDS[kind]
@@ -82,6 +82,7 @@ def test_default_that_is_not_in_force_is_kept_when_it_is_edited() -> None:
     assert read(harness, "self.orders['a'].it, self.it") == "('EUR', 1)"
 
 
+@pytest.mark.slow
 def test_default_on_which_a_row_depends_outlives_a_rollback_and_other_changes() -> None:
     harness: Harness = MachineHarness(release())
     harness.restart(release(field("it: str = 'EUR'")), rollout=True)
@@ -100,6 +101,7 @@ def test_field_default_that_is_too_large_to_record_is_written_into_the_rows() ->
         assert read(harness, "set(self.orders['a'].it)") == "{'a'}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_rolled_back", [False, True])
 def test_default_of_an_abandoned_addition_binds_no_later_one(is_rolled_back: bool) -> None:
     harness: Harness = MachineHarness(release())
@@ -123,6 +125,7 @@ def test_recorded_default_follows_its_class_through_later_changes() -> None:
     assert read(harness, "self.one") == "Sale(cents=1, it=5)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["id: UUID = field(default_factory=uuid4)", "id: UUID"])
 def test_added_field_without_a_fixed_default_is_refused_with_a_remedy_that_works(line: str) -> None:
     harness: Harness = MachineHarness(release())
@@ -146,6 +149,7 @@ def test_comparison_lists_an_edited_default_with_both_values() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["it: Plan = Plan.FREE", "it: Plan | None = Plan.FREE"])
 def test_default_of_an_abandoned_addition_is_not_taken_for_another_type(line: str) -> None:
     harness: Harness = MachineHarness(release())
@@ -170,6 +174,7 @@ def test_added_field_whose_default_cannot_be_saved_is_refused() -> None:
         harness.restart(release(field("it: object = object()")), rollout=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("add", "path"), [(field, "self.orders['a'].it"), (attribute, "self.it")])
 def test_type_that_lacks_a_used_pending_default_is_refused(add: Any, path: str) -> None:
     harness: Harness = MachineHarness(release())
@@ -192,6 +197,7 @@ def test_code_whose_pending_default_is_not_of_its_type_can_restart() -> None:
     assert read(harness, "self.orders['a'].it") == "None"
 
 
+@pytest.mark.slow
 def test_used_default_that_is_not_of_its_type_is_kept_when_edited() -> None:
     harness: Harness = MachineHarness(release())
     harness.restart(release(field("it: str = 5")), rollout=True)

@@ -24,6 +24,7 @@ def classes(source: str) -> Edit:
     return "class Shop", f"{source}\n\nclass Shop"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("argument", ["Order", "list[Order]"])
 def test_timer_keeps_the_default_of_a_field_without_init(argument: str) -> None:
     take = f"    @command\n    def take(self, it: {argument}) -> None: self.seen = repr(it)\n"
@@ -37,6 +38,7 @@ def test_timer_keeps_the_default_of_a_field_without_init(argument: str) -> None:
     assert "Order(cents=5, it=1)" in harness.machine.seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rollout", [False, True])
 def test_rows_keep_the_first_default_of_an_added_private_attribute(rollout: bool) -> None:
     pytest.importorskip("pydantic")
@@ -89,6 +91,7 @@ def test_widened_field_of_a_class_that_joins_a_union_waits_for_the_spec() -> Non
         harness.execute(new.run("self.orders['a'] = Order(None)"))
 
 
+@pytest.mark.slow
 def test_former_name_of_an_enum_member_is_refused_for_another_value() -> None:
     def sized(**members: str) -> Any:
         return release(classes(f"Size = Enum('Size', {members})"), attribute("it: list[Size] = []"))

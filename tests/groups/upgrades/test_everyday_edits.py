@@ -362,7 +362,7 @@ class Deployment:
         await self.run(step.then)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EDITS)
 async def test_group_keeps_its_data_through_everyday_edit(name: str, members: Members) -> None:
     case, deployment = EDITS[name], Deployment(members)

@@ -73,6 +73,7 @@ async def test_command_that_uses_the_addition_is_refused_until_the_version_is_se
     assert (await group.execute(Add(1, bonus=10))).result == 13
 
 
+@pytest.mark.slow
 async def test_log_with_such_a_command_replays_and_keeps_it_through_the_remedy(members):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("mosaik.protocol.calls.command_codec.with_version_check", lambda *_: None)

@@ -28,6 +28,7 @@ def do_nothing(*_: object) -> None:
     pass
 
 
+@pytest.mark.slow
 async def test_new_requests_are_refused_whichever_version_leads(members: Members) -> None:
     new, old = [await members.add(machine=code) for code in (V2, V1)]
     await members.form(2)

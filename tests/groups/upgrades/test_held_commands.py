@@ -68,7 +68,7 @@ async def test_client_with_a_credential_is_refused_until_a_member_has_its_code(
     assert await currency_after_correction(members) == "'EUR'"
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["field", "argument", "result"])
 async def test_command_with_a_default_above_the_limit_is_refused_until_the_schema_is_in_force(
     members: Members, kind: str
@@ -88,6 +88,7 @@ async def test_command_with_a_default_above_the_limit_is_refused_until_the_schem
         await asyncio.gather(*held)
 
 
+@pytest.mark.slow
 async def test_leader_stores_no_row_that_leaves_out_a_default_above_the_limit(
     members: Members,
 ) -> None:
@@ -194,7 +195,7 @@ async def test_held_command_keeps_the_order_and_fails_no_other_command(
         assert indexes == sorted(indexes)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_batch_with_a_held_command_is_refused_as_a_whole(
     members: Members, is_client: bool

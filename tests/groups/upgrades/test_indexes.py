@@ -46,6 +46,7 @@ async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(
     await run(member, TWINS)
 
 
+@pytest.mark.slow
 async def test_weak_query_before_the_first_command_reads_an_index(members: Members) -> None:
     group = (await members.join(machine=INDEXED)).group
     assert await group.query(INDEXED.read("len(self.by)"), Consistency.WEAK) == "0"
@@ -67,6 +68,7 @@ async def test_index_waits_for_a_member_with_the_earlier_code(members: Members) 
     assert await read(new, "self.by") == "Table({1: 'a'})"
 
 
+@pytest.mark.slow
 def test_index_of_an_added_field_has_its_recorded_default() -> None:
     key = "tuple[Plan, UUID, datetime]"
     table = "dict[str, Order] = {}", f"Table[{key}, Order]"
@@ -103,6 +105,7 @@ def test_harness_at_an_earlier_version_builds_an_index_again_after_a_rollback() 
     assert harness.machine.by == {1: "a"}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("old", "new"),
     [(MARK, "''"), ("''", MARK), (MARK, "Retired(2)")],
@@ -135,6 +138,7 @@ def test_migration_maintains_an_index_and_fails_on_a_duplicate() -> None:
     assert harness.machine.by == {100: "a"}
 
 
+@pytest.mark.slow
 def test_retired_index_holds_until_its_version_and_leaves_nothing() -> None:
     retiring = release(index(f"{MARK}, Retired(2)"), version(2), migration(TWINS))
     harness: Any = MachineHarness(INDEXED)

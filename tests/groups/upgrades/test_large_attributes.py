@@ -73,6 +73,7 @@ def test_retired_value_that_was_stored_as_an_extra_field_is_deleted() -> None:
     assert not secrets_in(harness)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [(), (MODEL,)])
 def test_state_tools_hide_a_retired_value_before_it_is_deleted(kind: tuple[Edit, ...]) -> None:
     harness: Any = filled(FAX, field("phone: str = 'kept'"), *kind)
@@ -95,6 +96,7 @@ def test_move_of_an_attribute_is_refused_until_its_retired_values_are_deleted() 
     assert not secrets_in(harness)
 
 
+@pytest.mark.slow
 def test_backfill_waits_for_the_index_of_its_own_release() -> None:
     harness, start = filled(FAX), migration("self.context.start(Shop.each(), key='k')")
     reading = backfill("row.fax += self.by[row.cents]")
@@ -114,6 +116,7 @@ def checked(harness: Any, new: Any) -> Any:
     return check
 
 
+@pytest.mark.slow
 def test_check_finds_a_wide_value_that_was_stored_behind_it() -> None:
     harness: Any = filled(WIDE_FAX)
     check = checked(harness, release(FAX))
@@ -249,7 +252,7 @@ async def test_error_in_the_check_fails_the_upgrade_and_not_the_leader(members: 
     await group.run(member, "self.limit = 3")
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_stopped_backfill_holds_up_a_version_until_an_operator_acts(
     members: Members, is_cancelled: bool

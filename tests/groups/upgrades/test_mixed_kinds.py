@@ -32,6 +32,7 @@ ADD_ONE: dict[type, Any] = {Tally: Tally.add(1), PlainTally: Counter.Increment(1
 both_ways = pytest.mark.parametrize(("kind", "other"), [(Tally, PlainTally), (PlainTally, Tally)])
 
 
+@pytest.mark.slow
 @both_ways
 async def test_new_member_of_the_other_kind_stops_and_the_group_continues(
     members: Members, kind: type, other: type
@@ -44,7 +45,7 @@ async def test_new_member_of_the_other_kind_stops_and_the_group_continues(
     assert (await follower.group.execute(ADD_ONE[kind])).result == 2
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @both_ways
 async def test_bootstrap_of_mixed_kinds_lets_only_one_kind_apply_commands(
     members: Members, kind: type, other: type

@@ -33,6 +33,7 @@ def test_narrower_code_fails_only_the_calls_that_meet_a_wide_value(expression: s
     harness.upgrade()
 
 
+@pytest.mark.slow
 def test_recorded_default_counts_as_a_stored_value_until_migrate_replaces_it() -> None:
     harness = started("self.orders['a'] = Order(1)")
     deploy(harness, field("note: str | None = None"))
@@ -46,6 +47,7 @@ def test_recorded_default_counts_as_a_stored_value_until_migrate_replaces_it() -
     assert read(harness, "self.orders['a'].note") == "'old'"
 
 
+@pytest.mark.slow
 def test_retired_values_stay_until_all_agree_and_are_then_deleted() -> None:
     old = field("fax: str = ''"), attribute("sent: int = 0")
     marks = (
@@ -72,6 +74,7 @@ def sizes(members: str) -> tuple[Edit, Edit]:
     return declared(f"Size = Enum('Size', {members!r})"), attribute("it: list[Size] = []")
 
 
+@pytest.mark.slow
 def test_value_of_a_removed_member_stays_reserved() -> None:
     harness = started("self.it.append(Size.A)", *sizes("A B"))
     deploy(harness, *sizes("A"))
@@ -96,6 +99,7 @@ def test_narrower_code_maintains_an_index() -> None:
     assert read(harness, "[*self.by_cents]") == "[(0, 'b'), (1, 'a')]"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["del self.orders['a']", "self.orders['a'] = Order(3)"])
 def test_narrower_code_removes_an_indexed_row_that_it_cannot_read(statement: str) -> None:
     harness = indexed_without_a_held_member()

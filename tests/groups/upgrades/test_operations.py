@@ -140,6 +140,7 @@ async def state_of_unused(node: Path) -> str:
         return state
 
 
+@pytest.mark.slow
 async def test_machine_refuses_the_log_of_a_state_machine_with_its_signature(
     tmp_path: Path,
 ) -> None:
@@ -201,6 +202,7 @@ async def test_quiescent_group_records_an_addition_once_no_member_lacks_it(
     await until(lambda: revision(first) == revision(second) == 1)
 
 
+@pytest.mark.slow
 async def test_node_that_lacks_an_addition_is_refused_before_it_is_a_member(
     members: Members,
 ) -> None:
@@ -213,6 +215,7 @@ async def test_node_that_lacks_an_addition_is_refused_before_it_is_a_member(
     assert member.group.log_position == last
 
 
+@pytest.mark.slow
 async def test_safe_mode_records_no_addition(members: Members) -> None:
     member = await members.start(machine=OLD)
     await run(member, "self.orders['a'] = Order(1)")

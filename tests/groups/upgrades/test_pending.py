@@ -64,7 +64,7 @@ async def test_report_names_the_members_for_which_an_addition_waits(members: Mem
 UNIQUE = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', unique=True)]")
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edit", "misfit"),
     [

@@ -47,6 +47,7 @@ async def test_new_group_removes_no_row_from_its_first_command(members):
     assert await write_and_erase(member, "c", "a") == "bc"
 
 
+@pytest.mark.slow
 async def test_earlier_entries_replay_as_they_ran(members, tmp_path):
     with unguarded():
         member = await members.start(on_sqlite(tmp_path), machine=Diary)
@@ -73,6 +74,7 @@ async def test_guard_waits_for_a_request_without_auto_upgrade(members, tmp_path)
     assert await write_and_erase(member, "b") == "b"
 
 
+@pytest.mark.slow
 async def test_guard_waits_for_the_last_member(members, tmp_path):
     with unguarded():
         first, second, last = await members.form(3, on_sqlite(tmp_path), machine=Diary)

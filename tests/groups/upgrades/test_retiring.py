@@ -92,7 +92,7 @@ def shop(version: int, *deleted: str) -> Any:
 OLD, MARKED, CLEAN = shop(1), shop(2), shop(2, *EVERYTHING)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_retired_code_is_deleted_in_rolling_upgrades(
     members: Members, has_snapshot: bool
@@ -135,7 +135,7 @@ async def test_members_with_and_without_retired_code_restart_together(members: M
     assert (await one.group.execute(MARKED.place("1"))).result == 1
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize(
     ("deleted", "named"),
@@ -212,6 +212,7 @@ Other: Any = make_dataclass("Other", [("c", int)])
 FEW, MORE = (enum.Enum("Kind", names) for names in ("A", "A B"))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("old", "new", "fitting", "value", "named"),
     [
@@ -331,6 +332,7 @@ def test_enum_may_change_its_base_unless_it_is_a_key() -> None:
         MachineHarness(counting(LETTERS)).restart(counting(texts))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("second", "third", "expected"),
     [

@@ -183,7 +183,7 @@ def record(name: str = "Entry", **fields: Any) -> Any:
     return make_dataclass(name, [(field, of, None) for field, of in fields.items()])
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_changed_type_of_an_attribute_stops_the_node(
     members: Members, has_snapshot: bool
@@ -198,6 +198,7 @@ async def test_changed_type_of_an_attribute_stops_the_node(
     await member.restart(machine=holding(int | str))
 
 
+@pytest.mark.slow
 def test_harness_refuses_another_state_type_and_accepts_a_wider_one() -> None:
     for old, new in [(list[int], set[int]), (record(a=int), record(a=str))]:
         with pytest.raises(ConfigError, match="stored values keep their type"):
@@ -226,6 +227,7 @@ def numbering(members: str, where: str) -> Any:
     return Jobs
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("where", ["state", "argument", "result"])
 def test_renumbered_member_of_an_enum_is_refused(where: str) -> None:
     with pytest.raises(ConfigError, match=r"Status\.DONE was changed from 2 to 1"):

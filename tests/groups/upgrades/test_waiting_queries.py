@@ -99,6 +99,7 @@ async def test_client_gets_its_answer_from_a_member_with_the_previous_code(
     assert not await problems(follower)
 
 
+@pytest.mark.slow
 async def test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(
     members: Members,
 ) -> None:
@@ -115,6 +116,7 @@ async def test_leader_hands_over_for_the_query_of_a_client_but_not_for_its_own(
     assert await read(old, "self.limit") == "10"
 
 
+@pytest.mark.slow
 async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(
     members: Members,
 ) -> None:
@@ -126,6 +128,7 @@ async def test_existing_query_reads_the_defaults_of_new_attributes_at_once(
     assert not await problems(member)
 
 
+@pytest.mark.slow
 async def test_query_that_catches_the_error_and_scans_is_served(members: Members) -> None:
     body = "\n        try: return len(self.by)\n        except VersionNotInForce: return"
     scanning = release(

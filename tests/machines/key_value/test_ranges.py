@@ -51,6 +51,7 @@ RAW = st.lists(
 ).map(b"".join)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(RAW, RAW)
 def test_any_bytes_are_a_key_and_keep_their_order(first: bytes, second: bytes) -> None:

@@ -47,6 +47,7 @@ def filled(size: int) -> Mixed:
     return machine
 
 
+@pytest.mark.slow
 def test_snapshot_is_unaffected_by_later_changes_in_place() -> None:
     add = [Seats.add("A1", extra=extra) for extra in "abc"]
     assert_snapshot_equivalent(Seats, [Seats.reserve("A1"), *add], [Seats.booking("A1")])

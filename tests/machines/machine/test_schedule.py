@@ -96,6 +96,7 @@ def failures_in(harness: MachineHarness[Any]) -> list[tuple[str, int, int]]:
     return [(it.key, it.due_ms, it.failures) for it in kind_of(harness.machine).failed_timers()]
 
 
+@pytest.mark.slow
 def test_failed_timer_is_tried_again_with_a_growing_capped_delay() -> None:
     harness = bell()
     harness.execute(Bell.set("a", 1, "fail"))
@@ -215,6 +216,7 @@ def ask(cluster: Cluster, request: Any) -> list[Any]:
     return [cluster.run(node, run(node)) for node in cluster.nodes]
 
 
+@pytest.mark.slow
 def test_timers_fire_once_through_snapshots_and_leader_crashes() -> None:
     with simulated(Bell, snapshot_entries=5) as cluster:
         due = {f"{n:02}": execute(cluster, Bell.set(f"{n:02}", n / 4)) + 250 * n for n in range(24)}

@@ -144,6 +144,7 @@ def test_frozen_record_is_accepted_with_a_filled_cache() -> None:
     assert Holder(record).it is record
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("value", MUTABLE, ids=numbered(MUTABLE))
 def test_mutable_setting_is_refused_wherever_it_is_put(value: object) -> None:
     mixin = type("Mixin", (), {"it": value})

@@ -170,6 +170,7 @@ async def test_peer_id_in_command_keeps_its_type_on_every_replica(members: Membe
         groups[0].execute(_PeerNote(members[0].peer, Path("a")))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("levels", [MAX_NESTING, 400, 986, 5000])
 async def test_deeply_nested_command_is_refused_at_call(members: Members, levels: int) -> None:
     """Replicas decode at another stack depth than the caller, and could hit the recursion limit."""

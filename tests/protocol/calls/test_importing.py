@@ -102,7 +102,7 @@ async def test_cancelled_import_waits_for_its_round_and_leaves_no_doubt(
     assert await handle.query(Journal.all()) == [*range(1, skip + 1)]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("sender", ["client", "follower"])
 @pytest.mark.parametrize("entries", [9, 3, 8, 10, 20])
 def test_rows_are_applied_once_and_in_order_when_the_leader_crashes(
@@ -129,6 +129,7 @@ def test_rows_are_applied_once_and_in_order_when_the_leader_crashes(
         assert rows == [*range(1, 50), *range(51, 201)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("done", [1, 7], ids=["rows", "pack"])
 def test_rows_whose_replies_are_lost_until_the_timeout_are_in_doubt(done: int) -> None:
     with with_clients(Journal) as (cluster, clients):

@@ -103,6 +103,7 @@ async def test_trace_spans_processes_through_kill_of_leader(tmp_path: Path) -> N
     assert paths(rows) - {PROCESS} == ORDER | others
 
 
+@pytest.mark.slow
 async def test_trace_of_follower_reaches_next_leader(members: Members) -> None:
     leader, *others = await members.form(3, machine=Shop)
     members.world.hub.isolate(leader.peer)
@@ -187,6 +188,7 @@ async def test_log_records_of_a_command_belong_to_its_trace(
     assert traces == dict.fromkeys(("shop", "mosaik.groups"), request.get_span_context().trace_id)
 
 
+@pytest.mark.slow
 async def test_error_of_a_traced_call_that_nobody_awaits_is_reported(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -202,6 +204,7 @@ async def test_error_of_a_traced_call_that_nobody_awaits_is_reported(
     assert Rejected in [type(it.args[0].get("exception")) for it in report.call_args_list]
 
 
+@pytest.mark.slow
 async def test_timer_that_sets_itself_leaves_the_trace(members: Members) -> None:
     member = await members.start(machine=Shop)
     with span("request"):
@@ -210,6 +213,7 @@ async def test_timer_that_sets_itself_leaves_the_trace(members: Members) -> None
     assert [it.count("timer") for it in paths(finished())] == [MAX_DEPTH]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [(tip, "_ROOM", 180), (trace_rows, "MAX_TRACE_BYTES", 0)])
 async def test_command_succeeds_without_room_for_its_context(
     members: Members, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str, int]

@@ -113,6 +113,7 @@ async def test_only_dropped_calls_of_a_pipeline_are_reported_by_kind(
     assert warned == ["execute() of the command add", "execute() of the command later"]
 
 
+@pytest.mark.slow_variants
 async def test_dropped_call_is_reported_if_the_handle_closes_at_once(
     handle: Any, start: Start, warned: list[str]
 ) -> None:
@@ -204,6 +205,7 @@ USES: list[Callable[[Start], Awaitable[None]]] = [
 ]
 
 
+@pytest.mark.slow_variants
 async def test_call_that_is_awaited_or_given_up_is_applied_and_not_reported(
     handle: Any, start: Start, warned: list[str]
 ) -> None:
@@ -228,6 +230,7 @@ async def test_dropped_feeds_and_queries_are_not_reported(
     assert not warned
 
 
+@pytest.mark.slow_variants
 async def test_timers_and_imports_are_not_reported(handle: Any, warned: list[str]) -> None:
     await handle.execute(Tally.later())
     await handle.execute_each(Tally.add(1) for _ in range(100))
@@ -236,6 +239,7 @@ async def test_timers_and_imports_are_not_reported(handle: Any, warned: list[str
     assert not warned
 
 
+@pytest.mark.slow
 async def test_collections_locks_and_leases_are_not_reported(
     members: Members, warned: list[str]
 ) -> None:
@@ -266,6 +270,7 @@ def test_blocking_calls_are_not_reported(warned: list[str]) -> None:
     assert not warned
 
 
+@pytest.mark.slow_variants
 async def test_check_is_off_if_reference_counts_say_nothing(
     handle: Any, warned: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

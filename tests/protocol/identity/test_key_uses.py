@@ -37,6 +37,7 @@ async def collection(node: Network, name: str, key: GroupKey) -> Any:
     return opened
 
 
+@pytest.mark.slow
 async def test_finish_waits_for_the_streams_and_collections_of_another_member(
     members: Members,
 ) -> None:
@@ -56,6 +57,7 @@ async def test_finish_waits_for_the_streams_and_collections_of_another_member(
     await members.stop()  # A collection that is dropped while it runs would warn.
 
 
+@pytest.mark.slow
 async def test_collections_finish_one_by_one_and_report_the_rest(members: Members) -> None:
     node = (await members.add()).network
     users = await collection(node, "users", BOTH)

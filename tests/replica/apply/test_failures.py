@@ -114,6 +114,7 @@ async def stops(call: Any) -> ApplyError:
 # -- one node ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_failed_commands_of_a_batch_leave_no_trace_even_after_restart_with_fixed_code(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -131,6 +132,7 @@ async def test_failed_commands_of_a_batch_leave_no_trace_even_after_restart_with
     assert sum(each.exc_info is not None for each in caplog.records) == 1  # one per kind and second
 
 
+@pytest.mark.slow
 async def test_failed_timer_is_reported_holds_back_no_other_and_fires_with_fixed_code(
     tmp_path: Path,
 ) -> None:
@@ -146,6 +148,7 @@ async def test_failed_timer_is_reported_holds_back_no_other_and_fires_with_fixed
         assert (await group.timers.list(), await problems_of(group)) == ([], {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["cancelled", "replaced"])
 async def test_failed_timer_can_be_removed(tmp_path: Path, *, is_replaced: bool) -> None:
     async with running(tmp_path, Ledger()) as group:
@@ -155,6 +158,7 @@ async def test_failed_timer_can_be_removed(tmp_path: Path, *, is_replaced: bool)
         assert await problems_of(group) == {}
 
 
+@pytest.mark.slow
 async def test_result_that_precedes_a_failure_in_its_chunk_is_visible_to_a_weak_query(
     tmp_path: Path,
 ) -> None:
@@ -166,6 +170,7 @@ async def test_result_that_precedes_a_failure_in_its_chunk_is_visible_to_a_weak_
         await fails(second)
 
 
+@pytest.mark.slow
 async def test_failure_is_no_rejection_and_leaves_its_key_to_any_command(tmp_path: Path) -> None:
     async with running(tmp_path, Ledger()) as group:
         with pytest.raises(CommandFailed) as raised:
@@ -209,6 +214,7 @@ async def test_exception_that_cannot_be_printed_fails_only_its_command(tmp_path:
             await group.execute(Awkward.raise_unprintable())
 
 
+@pytest.mark.slow
 async def test_restart_with_code_that_cannot_decode_a_failed_command_skips_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -220,6 +226,7 @@ async def test_restart_with_code_that_cannot_decode_a_failed_command_skips_it(
         assert await group.query(Ledger.all()) == [1]
 
 
+@pytest.mark.slow
 async def test_restart_with_broken_code_keeps_what_a_machine_acknowledged(tmp_path: Path) -> None:
     async with running(tmp_path, Fixed()) as group:
         await group.execute(Ledger.divide(0))
@@ -227,6 +234,7 @@ async def test_restart_with_broken_code_keeps_what_a_machine_acknowledged(tmp_pa
         assert await group.query(Ledger.all()) == [0]
 
 
+@pytest.mark.slow
 async def test_state_machine_that_raises_stops_at_every_start_until_it_is_fixed(
     tmp_path: Path,
 ) -> None:
@@ -269,6 +277,7 @@ async def test_graceful_restart_under_failing_commands_halts_nothing(
     assert await group.query(Ledger.all()) == [1, 2, 2, 2]
 
 
+@pytest.mark.slow
 async def test_state_machine_that_raises_on_one_replica_stops_only_that_one(
     members: Members,
 ) -> None:

@@ -132,6 +132,7 @@ async def test_two_nodes_without_log_and_other_parameters_both_fail(members: Mem
     assert (await refusal(two)).differences == {"query_timeout": ("5.0 s", "1.0 s")}
 
 
+@pytest.mark.slow
 async def test_nodes_with_logs_keep_running_and_new_node_joins_its_own_group(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:

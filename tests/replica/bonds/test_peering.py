@@ -108,6 +108,7 @@ async def test_changed_entry_is_examined_only_by_groups_that_it_concerns(
     assert examined == {groups[3].id}
 
 
+@pytest.mark.slow
 async def test_join_beyond_limit_raises_until_a_group_is_closed(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

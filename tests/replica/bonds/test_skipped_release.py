@@ -51,6 +51,7 @@ async def outwait_an_old_member(members: Members) -> tuple[Member, AnyGroup]:
     return old, new
 
 
+@pytest.mark.slow
 async def test_node_that_turned_a_member_away_waits_until_that_member_is_upgraded(
     members: Members, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,6 +91,7 @@ async def test_empty_nodes_bootstrap_once_the_old_one_is_upgraded(members: Membe
     assert (await new.execute(Counter.Increment(1))).result == 1
 
 
+@pytest.mark.slow
 async def test_old_peer_without_the_ticket_cannot_prevent_a_bootstrap(members: Members) -> None:
     members.voters, steps = 2, requiring(Validator(b"v"))
     first = await add_node(members, ticket=b"v")

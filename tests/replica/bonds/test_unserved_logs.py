@@ -101,7 +101,7 @@ def rebind_options(directory: Path, machine: type[Counter]) -> list[str]:
 # -- the refusal and its remedies -------------------------------------------------------------------
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("part", "changed"), [("key", (NEW_KEY,)), ("machine", (KEY, Second))])
 async def test_changed_key_or_machine_is_refused_at_every_start_until_the_printed_reset(
     members: Members, part: str, changed: tuple[Any, ...], tmp_path: Path
@@ -137,6 +137,7 @@ async def test_changed_machine_in_a_changed_store_is_refused_until_the_printed_r
     assert await add(node.join(moved)) == 1
 
 
+@pytest.mark.slow
 async def test_group_of_the_same_key_starts_in_another_store_beside_a_served_one(members, tmp_path):
     await add_once(members, tmp_path)
     node = await members.add(NODE, directory=tmp_path)

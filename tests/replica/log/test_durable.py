@@ -55,7 +55,7 @@ async def test_two_groups_share_one_store(members: Members, backend: str) -> Non
         await member.stop()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 async def test_join_with_changed_parameter_is_refused(members: Members, backend: str) -> None:
     member = await members.add(storage=backend)
     async with member.join() as group:
@@ -85,6 +85,7 @@ async def test_join_is_refused_after_the_backend_was_changed(
         await another_group.when().online()
 
 
+@pytest.mark.slow
 async def test_store_of_another_node_is_refused(members: Members, tmp_path: Path) -> None:
     pytest.importorskip("lmdb")
     url = f"lmdb://{tmp_path}/store"

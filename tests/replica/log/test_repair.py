@@ -60,6 +60,7 @@ async def restart_and_check(members: Members) -> int:
     return applied
 
 
+@pytest.mark.slow
 async def test_two_of_three_replicas_repair_different_corrupt_entries(members: Members) -> None:
     """The third replica alone may lack entries that only the corrupt two have."""
     await count_and_stop(members, 3)

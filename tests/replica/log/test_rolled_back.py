@@ -39,7 +39,7 @@ from tests.waiting import leave_time, until
 __all__ = ["notice_quickly"]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "is_emptied"), [(1, False), (2, False), (2, True)])
 async def test_rolled_back_members_are_repaired_by_the_intact_one(
     members: Members, count: int, is_emptied: bool
@@ -155,7 +155,7 @@ async def test_node_ends_when_restarted_voters_replace_an_applied_entry(members:
     assert witness.storage.image().keys() == stored.keys()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_group_continues_without_loss_after_the_newer_server_is_back(
     members: Members, size: int
@@ -178,6 +178,7 @@ def keep_marks_pending(store: EngineStore) -> None:
     """Stand in for `EngineStore.idle`, which flushes the watermark."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_reopened", [False, True])
 async def test_restart_on_the_rolled_back_store_is_refused(
     members: Members, monkeypatch: pytest.MonkeyPatch, has_reopened: bool

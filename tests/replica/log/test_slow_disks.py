@@ -31,6 +31,7 @@ def test_leader_with_hung_disk_hands_over_after_a_lease_delayed_its_last_commit(
         assert not leader.is_leader
 
 
+@pytest.mark.slow
 def test_applier_that_reads_from_the_store_gains_on_steady_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

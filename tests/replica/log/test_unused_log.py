@@ -97,7 +97,7 @@ async def test_unused_log_is_not_taken_from_a_running_group_or_another_machine(
         assert {each.group for each in store.logs()} == {waiting.id, other.id}
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("past", ["term", "erased", "reset"])
 async def test_empty_log_that_was_used_still_refuses_other_parameters(
     members: Members, past: str, tmp_path: Path

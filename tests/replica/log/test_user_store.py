@@ -49,6 +49,7 @@ async def test_two_groups_share_storage_instance_across_restarts(
         await member.stop()
 
 
+@pytest.mark.slow
 async def test_group_reopens_its_store_after_a_failed_write(members: Members) -> None:
     store = DictStore()
     member = await members.join(storage=store)

@@ -123,6 +123,7 @@ async def test_unsent_feeds_of_a_shared_request_fail_as_not_applied() -> None:
     )
 
 
+@pytest.mark.slow
 async def test_sources_keep_their_order_when_batches_come_back() -> None:
     for seed in range(60):
         random, harness = Random(seed), PipelineHarness(window=WINDOW)

@@ -57,6 +57,7 @@ def observe(events: tuple[str, ...], prefix: int, *, is_shared: bool) -> object:
     return ends, harness.leader.batches, harness.pending, harness.activity.counters
 
 
+@pytest.mark.slow
 async def test_leader_that_accepts_a_prefix_gives_the_outcomes_of_separate_requests() -> None:
     for prefix, events in product([1, 2, 4], product(EVENTS, repeat=3)):
         shared = observe(events, prefix, is_shared=True)
@@ -72,6 +73,7 @@ async def test_each_error_hands_back_only_its_own_command() -> None:
     assert [each.commands for each in errors if isinstance(each, Offline)] == [["b"], ["c"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", [0, 1], ids=["leader", "follower"])
 async def test_feeds_share_a_request_and_keep_their_order_among_other_calls(
     members: Members, caller: int

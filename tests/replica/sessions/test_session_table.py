@@ -254,6 +254,7 @@ def runs_agree_with_single_entries(seed: int) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_runs_across_sessions_agree_with_single_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_table, "MAX_RESULT_BYTES", 600)
     assert all(map(runs_agree_with_single_entries, range(12)))

@@ -83,6 +83,7 @@ async def test_point_inside_batch_is_captured_exactly(
     await until(lambda: equal_at(caplog) == [point] * 6)
 
 
+@pytest.mark.slow
 async def test_difference_without_majority_is_reported_until_states_are_equal(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:

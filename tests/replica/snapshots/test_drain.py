@@ -62,6 +62,7 @@ async def value_after_restart(directory: Path) -> int:
         return await group.query(VALUE)
 
 
+@pytest.mark.slow
 async def test_commands_wait_for_the_generator_while_the_log_and_queries_go_on(tmp_path) -> None:
     machine, gate = gated()
     async with running(tmp_path, machine) as group:
@@ -78,6 +79,7 @@ async def test_commands_wait_for_the_generator_while_the_log_and_queries_go_on(t
     assert await value_after_restart(tmp_path) == 2
 
 
+@pytest.mark.slow
 async def test_commands_do_not_wait_for_the_store_or_change_a_yielded_buffer(tmp_path) -> None:
     class Buffered(Live):
         def __init__(self) -> None:
@@ -135,6 +137,7 @@ async def test_generator_that_hangs_loses_its_snapshot_and_then_gets_more_time(
     assert files(tmp_path) == []
 
 
+@pytest.mark.slow
 async def test_slow_generator_keeps_its_snapshot_if_no_command_has_come(
     tmp_path, monkeypatch, caplog
 ) -> None:

@@ -169,7 +169,7 @@ async def test_group_with_few_keys_has_no_file_and_no_checkpoint(
     assert (await member.group.inspect()).page_file_bytes is None
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", WITH_SNAPSHOTS, indirect=True)
 async def test_restart_resumes_keys_from_a_checkpoint(members: Members, caller: Caller) -> None:
     member = await members.start()
@@ -184,6 +184,7 @@ async def test_restart_resumes_keys_from_a_checkpoint(members: Members, caller: 
     assert len(set(map(repr, caller.results.values()))) == len(caller.results)
 
 
+@pytest.mark.slow
 async def test_checkpoints_follow_the_log_without_a_snapshot(
     members: Members, caller: Caller
 ) -> None:
@@ -194,6 +195,7 @@ async def test_checkpoints_follow_the_log_without_a_snapshot(
     assert (await member.group.inspect()).snapshot is None
 
 
+@pytest.mark.slow
 async def test_large_state_in_memory_is_not_rewritten_more_often_than_without_keys(
     members: Members, caller: Caller
 ) -> None:
@@ -207,6 +209,7 @@ async def test_large_state_in_memory_is_not_rewritten_more_often_than_without_ke
     assert files(member, "*.snap") == before != []
 
 
+@pytest.mark.slow
 async def test_checkpoint_is_deleted_once_the_state_outweighs_the_keys(
     members: Members, caller: Caller
 ) -> None:
@@ -222,6 +225,7 @@ async def test_checkpoint_is_deleted_once_the_state_outweighs_the_keys(
     await caller.repeat(member)
 
 
+@pytest.mark.slow
 async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(
     members: Members, caller: Caller
 ) -> None:
@@ -243,6 +247,7 @@ async def test_checkpoint_never_overlaps_a_snapshot_of_the_machine(
     assert overlaps == [False, False]
 
 
+@pytest.mark.slow
 async def test_commands_wait_for_a_checkpoint_that_reads_the_live_state(
     members: Members, caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,6 +264,7 @@ async def test_commands_wait_for_a_checkpoint_that_reads_the_live_state(
     assert set(paused) == {True}
 
 
+@pytest.mark.slow
 async def test_durable_machine_resumes_with_the_keys_of_a_checkpoint(
     members: Members, caller: Caller
 ) -> None:
@@ -308,6 +314,7 @@ async def test_unreadable_page_is_rebuilt_and_makes_no_key_new(
     await until(lambda: len(files(member, "pages")) == 1)
 
 
+@pytest.mark.slow
 async def test_snapshot_that_meets_an_unreadable_page_is_not_recorded(
     members: Members, caller: Caller
 ) -> None:
@@ -344,6 +351,7 @@ async def test_follower_rebuilds_an_unreadable_page_and_a_late_one_streams_a_sna
     assert report.page_file_bytes
 
 
+@pytest.mark.slow
 async def test_full_disk_keeps_pages_in_memory(members: Members, caller: Caller) -> None:
     member = await members.start()
     with pytest.MonkeyPatch.context() as patch:
@@ -359,6 +367,7 @@ async def test_full_disk_keeps_pages_in_memory(members: Members, caller: Caller)
     await caller.repeat(member, "pages_resumed")
 
 
+@pytest.mark.slow
 async def test_pages_are_encrypted_and_a_new_key_replaces_them(
     members: Members, caller: Caller
 ) -> None:
@@ -413,6 +422,7 @@ async def test_purge_erases_the_file_of_an_earlier_run_that_no_checkpoint_names(
     assert not holders(member.directory)
 
 
+@pytest.mark.slow
 async def test_reset_deletes_the_pages_of_keys(members: Members, caller: Caller) -> None:
     member = await members.start()
     await caller.write(member, 20)
@@ -422,6 +432,7 @@ async def test_reset_deletes_the_pages_of_keys(members: Members, caller: Caller)
     assert not files(member)
 
 
+@pytest.mark.slow
 async def test_restored_backup_has_the_keys_and_their_results(
     members: Members, caller: Caller
 ) -> None:

@@ -88,6 +88,7 @@ async def recover(recovery: RecoveryPlan, members: list[Member]) -> list[int]:
     return [await each.group.query(Counter.Value()) for each in members]
 
 
+@pytest.mark.slow
 async def test_recovery_continues_from_the_newest_state_of_any_member(members: Members) -> None:
     await lose_entries(members, 3)
     for each in members[::2]:
@@ -111,6 +112,7 @@ async def test_saved_state_outlasts_a_restart_on_the_rolled_back_stores(members:
     assert await recover(await plan_for(members), members) == [5, 5, 5]
 
 
+@pytest.mark.slow
 async def test_member_that_is_stopped_while_it_waits_saves_its_state(members: Members) -> None:
     member, *_ = await form_on_servers(members, has_data_dir=True)
     old = member.storage.image()
@@ -131,6 +133,7 @@ async def close_during_outage(member: Member, *, is_noticed: bool = True) -> Non
         await member.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_noticed", [False, True])
 async def test_member_that_is_stopped_during_an_outage_saves_its_state(
     members: Members, monkeypatch: pytest.MonkeyPatch, is_noticed: bool
@@ -178,6 +181,7 @@ async def test_saved_state_outlasts_a_failed_read_at_a_restart(
     assert (await plan_for(members)).surviving_stores[0].saved_index
 
 
+@pytest.mark.slow
 async def test_plan_names_the_lost_indexes_if_no_state_was_saved(members: Members) -> None:
     [member] = await lose_entries(members, 1)
     shutil.rmtree(member.directory / "snapshots")

@@ -84,6 +84,7 @@ async def test_unusable_snapshot_is_replaced_by_older_one_or_whole_log(
         await until(lambda: newest not in files(tmp_path) and len(files(tmp_path)) == snapshots)
 
 
+@pytest.mark.slow
 async def test_start_reads_each_snapshot_once(tmp_path: Path) -> None:
     sizes = {file.name: file.stat().st_size for file in await fill(tmp_path, 2)}
     read = dict.fromkeys(sizes, 0)

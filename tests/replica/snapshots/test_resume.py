@@ -164,6 +164,7 @@ async def test_machine_of_another_cluster_with_equal_term_and_index_is_refused(
     await assert_refused(tmp_path / "b", foreign, "a different entry")
 
 
+@pytest.mark.slow
 async def test_machine_whose_command_is_in_a_corrupt_tail_is_not_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -44,6 +44,7 @@ class NoSnapshots(Counter):
         return super().apply(command, context)
 
 
+@pytest.mark.slow
 async def test_log_is_pruned_up_to_oldest_kept_snapshot(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -107,7 +108,7 @@ async def test_snapshot_holds_state_at_its_index_while_commands_continue(tmp_pat
         assert (await group.query(VALUE), machine.applied) == (6, 5)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("culprit", ["machine", "disk"])
 async def test_failed_snapshot_prunes_nothing_and_is_retried(
     tmp_path: Path, culprit: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
@@ -310,6 +311,7 @@ def test_policy_refuses_invalid_setting(settings: dict[str, Any]) -> None:
         SnapshotPolicy(**settings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ratio", [1, 3])
 async def test_snapshot_is_due_when_log_reaches_ratio_times_the_last_one(
     tmp_path: Path, ratio: int

@@ -42,6 +42,7 @@ async def start_quiescent(members: Members, bucket: Path, patch: pytest.MonkeyPa
     return member
 
 
+@pytest.mark.slow
 async def test_quiescent_group_reports_no_offset_after_a_suspension(
     members: Members, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -50,6 +51,7 @@ async def test_quiescent_group_reports_no_offset_after_a_suspension(
     assert not (await member.group.inspect()).problems
 
 
+@pytest.mark.slow
 async def test_command_that_wakes_a_group_after_a_suspension_has_the_real_time(
     members: Members, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -61,6 +63,7 @@ async def test_command_that_wakes_a_group_after_a_suspension_has_the_real_time(
     assert (await open_bucket(tmp_path.as_uri()).list())[-1].end_ms >= morning_ms
 
 
+@pytest.mark.slow
 async def test_member_that_starts_after_a_long_stop_never_shows_an_offset(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -101,7 +101,7 @@ async def advance(group: AnyGroup, snapshots: int) -> None:
         await group.snapshot()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [0, 1], ids=["no snapshot", "snapshot"])
 async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier: int) -> None:
     async with sole_voter.running(tmp_path / "node", keep=1) as group:

@@ -73,6 +73,7 @@ async def roll_back(members: Members, bucket: Path, voters: int = 1) -> Member:
 # -- the rules -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_empty_member_waits_for_the_directory(members: Members, bucket: Path) -> None:
     mount = unmount(bucket)
     member = await members.add(backup=bucket.as_uri())
@@ -96,6 +97,7 @@ async def test_sole_voter_behind_its_backup_is_refused_until_the_named_restore(
     assert await asyncio.to_thread(main, [*shlex.split(command[1]), *options]) == 0
 
 
+@pytest.mark.slow
 async def test_several_voters_behind_their_backup_serve_and_report_a_fork(
     members: Members, bucket: Path
 ) -> None:
@@ -113,6 +115,7 @@ async def test_upload_does_not_create_a_missing_directory(tmp_path: Path) -> Non
         await Log().put_run(open_bucket((tmp_path / "missing").as_uri()), 0, 5)
 
 
+@pytest.mark.slow
 async def test_members_restart_and_join_without_the_directory_and_report_it(
     members: Members, bucket: Path
 ) -> None:
@@ -128,6 +131,7 @@ async def test_members_restart_and_join_without_the_directory_and_report_it(
     await until(lambda: not any("backup_failing" in codes(each) for each in members))
 
 
+@pytest.mark.slow
 async def test_sole_voter_starts_if_the_backup_hangs_and_a_later_fork_does_not_stop_it(
     members: Members, bucket: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -148,6 +152,7 @@ async def test_sole_voter_starts_if_the_backup_hangs_and_a_later_fork_does_not_s
     assert (await group.execute(ONE)).result == 2
 
 
+@pytest.mark.slow
 async def test_sole_voter_behind_its_backup_serves_with_another_url(
     members: Members, bucket: Path, tmp_path: Path
 ) -> None:
@@ -183,6 +188,7 @@ def test_refusal_of_a_log_names_another_cluster_only_if_its_backup_ends_later(
     assert ("--cluster other`" in refusal) == is_named
 
 
+@pytest.mark.slow
 async def test_ended_group_is_created_again_without_the_objects_that_its_error_names(
     members: Members, bucket: Path
 ) -> None:
@@ -198,6 +204,7 @@ async def test_ended_group_is_created_again_without_the_objects_that_its_error_n
     assert await (await member.start()).query(Counter.Value()) == 0
 
 
+@pytest.mark.slow
 async def test_problems_of_the_backup_hold_up_neither_a_restart_nor_a_transfer(
     members: Members, bucket: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,7 +48,7 @@ async def states(group: AnyGroup | Operator) -> list[str]:
     return [each.state for each in await group.tasks.list()]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True], ids=["follower", "operator"])
 async def test_tasks_are_listed_retried_and_cancelled(members: Members, is_remote: bool) -> None:
     follower = (await members.form(3, machine=Office))[1]
@@ -81,6 +81,7 @@ async def test_tasks_are_listed_retried_and_cancelled(members: Members, is_remot
             await admin.tasks.cancel(id=number)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["BATCH", "BATCH_BYTES"])
 async def test_retry_of_all_takes_each_task_once_although_it_fails_again(
     members: Members, monkeypatch: pytest.MonkeyPatch, limit: str
@@ -111,6 +112,7 @@ async def test_cancel_of_all_failed_spares_a_task_that_was_retried_meanwhile(
     assert await tasks._execute(replica_of(group), late) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True], ids=["member", "operator"])
 async def test_cancel_takes_only_the_tasks_that_match_every_argument(
     members: Members, is_remote: bool
@@ -187,6 +189,7 @@ async def test_tasks_need_a_machine_and_the_role_of_an_operator(members: Members
             await it.tasks.release()
 
 
+@pytest.mark.slow
 async def test_status_and_metrics_show_failures_without_application_data(members: Members) -> None:
     BROKEN.update(["private", "sweep"])
     member = await members.join(
@@ -206,7 +209,7 @@ async def test_status_and_metrics_show_failures_without_application_data(members
     await until(lambda: not messages(group))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("queue", [None, "q"])
 async def test_status_reports_a_backlog(
     members: Members, monkeypatch: pytest.MonkeyPatch, queue: str | None
@@ -226,6 +229,7 @@ async def test_status_reports_a_backlog(
     assert "(task_bytes)" in messages(group)["limit_nearly_reached"]
 
 
+@pytest.mark.slow
 async def test_task_waits_visibly_in_safe_mode_and_for_code_that_has_it(members: Members) -> None:
     member = await members.start(machine=Office, consensus=CONSENSUS | {"safe_mode": True})
     id = await post(member.group, "good")
@@ -282,6 +286,7 @@ async def test_node_command_runs_tasks(tmp_path: Path) -> None:
                 await asyncio.sleep(0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True], ids=["member", "operator"])
 async def test_tasks_are_found_paused_retried_and_cancelled_by_function(
     members: Members, is_remote: bool

@@ -152,6 +152,7 @@ async def test_member_that_leaves_with_a_leftover_stays_listed(members: Members)
     assert report.outstanding == (learner.peer.hex(),)
 
 
+@pytest.mark.slow
 async def test_member_in_memory_keeps_no_snapshot_on_disk(members: Members, tmp_path: Path) -> None:
     """No purge would wait for it after its removal."""
     await members.start(on("memory", snapshots={"keep": 2, "url": (tmp_path / "volume").as_uri()}))

@@ -42,7 +42,7 @@ async def start_other_group(members: Members, member: Member, storage: str) -> A
     return other.group
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 async def test_ordinary_node_has_no_leftovers_after_a_restart(
     members: Members, tmp_path: Path, backend: str
@@ -54,6 +54,7 @@ async def test_ordinary_node_has_no_leftovers_after_a_restart(
     assert not holders(tmp_path)
 
 
+@pytest.mark.slow
 async def test_lock_of_a_wrapped_store_is_no_leftover(members: Members, tmp_path: Path) -> None:
     inner = SqliteLogStore(tmp_path / "node" / "sqlite.db")
     wrapper = Wrapper(inner)
@@ -172,6 +173,7 @@ async def test_store_of_a_group_that_is_reopening_it_is_no_leftover(
     assert not (await member.group.purge()).obstacles
 
 
+@pytest.mark.slow
 async def test_backup_in_the_data_directory_is_named_without_advice_to_delete_it(
     members: Members, tmp_path: Path
 ) -> None:
@@ -182,6 +184,7 @@ async def test_backup_in_the_data_directory_is_named_without_advice_to_delete_it
     assert "is the continuous backup; move it out" in obstacle
 
 
+@pytest.mark.slow
 async def test_injected_faults_are_no_leftovers(members: Members) -> None:
     member = await members.start(on("sqlite", machine=Counter))
     write_faults(member.directory, DiskFaults())

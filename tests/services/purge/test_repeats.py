@@ -136,6 +136,7 @@ def lagging(cluster: Cluster, node: SimNode) -> Generator[None]:
         applier._schedule()
 
 
+@pytest.mark.slow_variants
 @both_kinds
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_repeat_after_a_purge_learns_the_outcome_and_logs_no_argument(
@@ -163,7 +164,7 @@ async def test_repeat_after_a_purge_learns_the_outcome_and_logs_no_argument(
         assert not any(MARK.encode() in each.payload for each in entries)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("name", [MARK, REFUSED])
 def test_resend_in_a_session_after_a_purge_logs_no_argument(kind: Any, name: str) -> None:
@@ -215,13 +216,14 @@ def _repeat_at_a_lagging_leader(kind: Any, *, is_new: bool) -> int:
         return count_marked(cluster)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("is_new", [False, True])
 def test_leader_that_has_not_applied_the_purge_logs_no_argument(kind: Any, is_new: bool) -> None:
     assert _repeat_at_a_lagging_leader(kind, is_new=is_new) == 1
 
 
+@pytest.mark.slow
 @both_kinds
 def test_first_use_and_repeat_that_arrive_together_log_the_argument_once(kind: Any) -> None:
     with simulated(kind) as cluster:

@@ -93,6 +93,7 @@ async def test_no_session_operation_carries_another_command(members: Members) ->
     assert not is_denial(await ask(link, Kind.COMMAND, closing))
 
 
+@pytest.mark.slow
 async def test_naming_a_call_of_mosaik_itself_does_not_allow_it(members: Members) -> None:
     names = {name_of(class_in(each)) for each in union_members(Shop().command_type)}
     own = names - {"place", "refund"}
@@ -230,6 +231,7 @@ def test_issue_refuses_an_invalid_limit(options: dict[str, Any], message: str) -
 # -- the caller of a query --------------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("consistency", Consistency)
 async def test_each_query_sees_its_own_caller(consistency: Consistency, members: Members) -> None:
     member = await members.start(SERVING, machine=Shop)

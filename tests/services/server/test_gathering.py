@@ -103,6 +103,7 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
     assert sizes == [1, 2]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("command", "expected"),
     [

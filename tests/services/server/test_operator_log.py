@@ -85,6 +85,7 @@ async def test_every_request_is_logged_with_its_credential_on_one_line(
     assert bool(lines_with(log, "is refused Revoke(")) == (key is OPS)
 
 
+@pytest.mark.slow
 async def test_repeated_read_is_logged_once_a_minute_for_each_name_and_a_change_always(
     log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, members: Members
 ) -> None:
@@ -130,6 +131,7 @@ async def test_credential_without_the_role_is_logged_and_cannot_purge(
     assert "is refused" in line
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("key", "who"), [(OPS, "'night-shift'"), (KEY, "the group key")])
 @pytest.mark.parametrize("is_batch", [False, True])
 async def test_every_command_that_needs_an_operator_is_logged_without_stored_values(

@@ -71,6 +71,7 @@ def warned(group: AnyGroup) -> str:
     return " ".join(each.message for each in found if each.code == "limit_nearly_reached")
 
 
+@pytest.mark.slow
 async def test_status_warns_of_timers_before_a_command_fails_and_until_they_are_gone(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,6 +5,8 @@ import threading
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
+import pytest
+
 from mosaik.cli.output import format_members
 from mosaik.services.status.resources import ResourceWatch
 from tests.storage.adapter.stores import DictStore
@@ -34,6 +36,7 @@ async def watching(members: Members) -> AsyncGenerator[None]:
         await watch.close()
 
 
+@pytest.mark.slow
 async def test_status_shows_the_backend_and_size_of_each_member(members: Members) -> None:
     [first] = await members.form(1)
     sized = Sized()

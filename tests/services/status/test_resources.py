@@ -51,7 +51,7 @@ def measured(group: AnyGroup) -> dict[str, ResourceReport]:
     return {each.kind: each for each in replica_of(group).state.resources()}
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Machine", "KeyValue", "StateMachine"])
 async def test_state_that_leaves_no_room_for_its_snapshot_is_reported(
     kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -90,11 +90,13 @@ async def measured_anew(group: AnyGroup) -> None:
     await until(lambda: measured(group).get("disk") is not earlier)
 
 
+@pytest.mark.slow
 async def test_log_that_no_snapshot_will_follow_needs_no_room(tmp_path: Path) -> None:
     async with running(tmp_path, Map(str, bytes), enabled=False) as group:
         assert await room_after_overwrites([group]) == 0
 
 
+@pytest.mark.slow
 async def test_logs_of_many_small_groups_do_not_add_up(members: Members) -> None:
     members.defaults.update(Settings(machine=lambda: Map(str, bytes), consensus=QUICK))
     first = await members.join(network={})

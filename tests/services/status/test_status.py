@@ -43,6 +43,7 @@ async def test_follower_reports_progress_address_and_version_of_every_member(
     }
 
 
+@pytest.mark.slow
 async def test_problems_escalate_as_voters_crash(members: Members) -> None:
     leader, first, second = await members.form(3, STABLE)
     first.node.crash()

@@ -31,6 +31,7 @@ async def voters_reach(member: Member, count: int) -> None:
     await until(has_count, 120)
 
 
+@pytest.mark.slow
 async def test_leader_names_two_running_voters_that_cannot_reach_each_other(
     members: Members,
 ) -> None:
@@ -50,6 +51,7 @@ async def test_leader_names_two_running_voters_that_cannot_reach_each_other(
     await report_with(leader.group, lambda each: _find_obstacle(each, 3, 0) is None)
 
 
+@pytest.mark.slow
 async def test_link_that_was_lost_a_moment_ago_is_no_problem(members: Members) -> None:
     leader, one, other = await members.form(3, CALM)
     await asyncio.sleep(2 * CONNECT_SECONDS)
@@ -58,6 +60,7 @@ async def test_link_that_was_lost_a_moment_ago_is_no_problem(members: Members) -
     assert not report.problems
 
 
+@pytest.mark.slow
 async def test_voter_that_has_just_returned_is_no_problem_but_holds_up_the_next_restart(
     members: Members,
 ) -> None:
@@ -119,6 +122,7 @@ async def test_lower_max_voters_ends_the_problem_but_another_setting_does_not(
     assert not (await leader.group.inspect()).problems
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["leave", "remove"])
 async def test_group_that_was_made_smaller_on_request_reports_nothing(
     members: Members, way: str

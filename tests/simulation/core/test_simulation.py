@@ -190,6 +190,7 @@ def test_unanswered_command_is_detected() -> None:
             churn(range(5))
 
 
+@pytest.mark.slow
 def test_unanswered_read_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     lossy = Scenario(
         expect=3, seconds=3.0, fault_every=0.0, read_every=0.05, quality=LinkQuality(loss=0.1)
@@ -200,6 +201,7 @@ def test_unanswered_read_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
         Simulation(0, lossy).run()
 
 
+@pytest.mark.slow
 def test_liveness_is_violated_if_majority_cannot_commit_alone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

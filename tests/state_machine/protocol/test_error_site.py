@@ -70,6 +70,7 @@ async def failed_tasks(member: Member) -> list[TaskReport]:
     return await member.group.tasks.list()
 
 
+@pytest.mark.slow
 async def test_failed_command_has_its_index_and_only_the_frames_of_the_application(
     members: Members,
 ) -> None:
@@ -83,6 +84,7 @@ async def test_failed_command_has_its_index_and_only_the_frames_of_the_applicati
     assert cause_of(pickle.loads(pickle.dumps(error))).args == cause.args
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_key", [True, False])
 async def test_client_gets_frames_only_with_the_group_key(members: Members, has_key: bool) -> None:
     member = await members.start(SERVING, machine=Shop)

@@ -191,6 +191,7 @@ class Bank(Machine, name="bank", tasks=[transfer]):
         return self.payments
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_caller_is_refused_and_nothing_is_applied(members, is_client):
     member = await members.start(SERVING, machine=Bank)

@@ -24,6 +24,7 @@ def with_holds(clock: Any = float) -> tuple[KeyValue, EventHistory]:
     return machine, history
 
 
+@pytest.mark.slow
 def test_held_readers_get_what_an_unlimited_history_gives(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "MAX_PAGE_ITEMS", 1)
     (machine, history), model, rng = with_holds(), KeyValue(), random.Random(1)

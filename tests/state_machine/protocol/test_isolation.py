@@ -42,6 +42,7 @@ class Shares(Machine, name="shares"):
         return {*self.shares, third()}
 
 
+@pytest.mark.slow
 async def test_commands_replays_and_queries_run_in_context_of_join(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,6 +117,7 @@ def test_blocking_join_and_harness_refuse_decimal_settings_that_commands_ignore(
         pass
 
 
+@pytest.mark.slow
 async def test_node_with_a_log_starts_and_ignores_the_decimal_settings(members, caplog):
     member = await members.start(machine=Shares)
     await member.group.execute(Shares.split())

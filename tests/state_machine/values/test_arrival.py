@@ -184,7 +184,7 @@ def store_of(of: Any) -> Any:
     return Store
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES | DECLARED_ONLY)
 def test_value_passes_commands_timers_queries_rows_and_results_unchanged(name: str) -> None:
     of, values = (CASES | DECLARED_ONLY)[name]
@@ -199,7 +199,7 @@ def test_value_passes_commands_timers_queries_rows_and_results_unchanged(name: s
             assert exactly(harness.query(store.pair(key, value))) == exactly((value, value))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(
     members: Members, name: str
@@ -220,6 +220,7 @@ async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(
             assert exactly(seen) == exactly(values)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "value", [REPEATED, {"at": OFFSET, "all": [REPEATED], "n": 1}, {OFFSET: 1}]
 )
@@ -255,6 +256,7 @@ def test_extra_field_that_would_change_is_refused() -> None:
         MachineHarness(store).execute(store.put("k", Open.model_validate({"known": 1, "t": (1,)})))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("of", "wire"),
     [
@@ -347,6 +349,7 @@ def test_new_argument_of_an_everyday_type_needs_its_version() -> None:
         harness.execute(Hooks.add(HOOK.url))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("one", "other"), [(HttpUrl, str), (UUID | str, date | str), (JsonValue, Any)]
 )

@@ -162,6 +162,7 @@ def test_added_argument_with_its_default_leaves_the_fingerprint_unchanged(name: 
     assert fingerprint(machine_with(of, value), Without) == fingerprint(Without, Without)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "value",
     [OFFSET, NAMED, ODD, REPEATED.replace(tzinfo=None), time(9, tzinfo=BERLIN), time(9, fold=1)],

@@ -264,6 +264,7 @@ BY_CENTS: Final = attribute(
 )
 
 
+@pytest.mark.slow
 def test_misfit_in_an_indexed_field_fails_also_under_a_leader_that_lacks_the_index() -> None:
     harness: Any = MachineHarness(release(BY_CENTS))
     for code in release(BY_CENTS), release():

@@ -97,7 +97,7 @@ def pairs(classes: dict[str, Any]) -> list[tuple[Any, Any]]:
     ]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("age", [30, (3, [0])], ids=["flat", "nested"])
 def test_row_of_any_kind_is_read_as_a_new_instance_of_any_other(age: Any) -> None:
     for old, new in pairs(ALL):
@@ -134,6 +134,7 @@ def test_class_that_can_no_longer_be_a_key_is_refused_by_its_name(kind: str) -> 
         require_storable_state(GenericAlias(set, ALL[kind]))
 
 
+@pytest.mark.slow
 def test_result_of_any_kind_is_read_by_members_and_clients_of_any_other() -> None:
     for (old, new), is_client in product(pairs(ALL), (False, True)):
         writer, reader = ResultCodec([old]), ResultCodec([new], across_versions=is_client)

@@ -164,6 +164,7 @@ def test_plans_agree_on_unusual_values() -> None:
             codec.compare(value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [30, pytest.param(1000, marks=pytest.mark.slow)])
 def test_plans_agree_on_random_values_that_are_modified_in_place(seeds: int) -> None:
     codec = Codec(*TYPES)
@@ -276,6 +277,7 @@ def test_common_keys_of_a_table_have_the_sort_keys_of_the_general_path() -> None
         assert keys.table_sort_key_of(moment) == keys.table_sort_key_of(general)
 
 
+@pytest.mark.slow
 def test_plans_agree_on_values_of_changed_classes() -> None:
     class Model(pydantic.BaseModel):
         a: Any
@@ -309,6 +311,7 @@ def test_plans_agree_on_incomplete_cells() -> None:
         )
 
 
+@pytest.mark.slow
 def test_plans_agree_on_a_value_deeper_than_the_stack() -> None:
     codec, value = Codec(), list[Any]()
     for _ in range(2000):

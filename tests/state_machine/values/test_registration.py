@@ -62,6 +62,7 @@ class Sums(Machine, name="sums", events=[Vector]):
         self.rows["a"][:] *= by
 
 
+@pytest.mark.slow
 async def test_registered_array_is_an_argument_state_a_result_and_an_event(
     members: Members,
 ) -> None:

@@ -107,6 +107,7 @@ class Shop(Machine, name="shop"):
         return self.offers[1], self.points[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [Offer, MarkedPoint])
 async def test_result_that_only_derives_from_a_frozen_class_is_copied(cls, members):
     value = cls(1)
@@ -121,6 +122,7 @@ async def test_result_that_only_derives_from_a_frozen_class_is_copied(cls, membe
     ]
 
 
+@pytest.mark.slow
 async def test_row_that_only_derives_from_a_frozen_class_is_not_shared_with_the_cache(members):
     group = (await members.start(machine=Shop)).group
     await group.execute(Shop.load())

@@ -556,6 +556,7 @@ def test_python_url_options_are_constructor_arguments(tmp_path: Path) -> None:
         opened(url.replace("timeout=", "timout="))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("entry_points")
 def test_list_shows_the_declaration_of_a_class_or_its_problem() -> None:
     backends = {each.scheme: each for each in list_backends()}

@@ -267,6 +267,7 @@ def test_close_has_no_effect_on_a_store_in_use(tmp_path: Path) -> None:
         store.log(identity()).append(entries(1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", CLASSES)
 async def test_fault_patched_into_write_of_a_running_group_fires(
     members: Members, scheme: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -281,6 +282,7 @@ async def test_fault_patched_into_write_of_a_running_group_fires(
     assert Counter.Increment(7) in seen
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("scheme", CLASSES)
 @pytest.mark.parametrize("reads", [False, True])
 def test_subclass_may_use_every_name_that_a_backend_uses_inside(
@@ -316,6 +318,7 @@ def test_subclass_may_use_every_name_that_a_backend_uses_inside(
     assert not own.mock_calls
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("scheme", CLASSES)
 def test_store_in_use_pickles_as_a_closed_one(scheme: str, tmp_path: Path) -> None:
     store = make(scheme, tmp_path / "log")

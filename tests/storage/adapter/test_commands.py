@@ -121,6 +121,7 @@ class Tally(Machine, name="tally"):
         self.total += amount
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leaders_store", [True, False])
 async def test_commands_of_an_import_come_once_each_and_share_indexes_only_under_another_store(
     members: Members, is_leaders_store: bool, monkeypatch: pytest.MonkeyPatch
@@ -158,6 +159,7 @@ class Alarm(Machine, name="alarm"):
         return self.rings
 
 
+@pytest.mark.slow
 async def test_commands_omit_timers_and_include_those_with_a_key(members: Members) -> None:
     seen: list[object] = []
 

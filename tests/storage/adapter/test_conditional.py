@@ -309,6 +309,7 @@ async def test_member_does_not_fence_a_stale_store(members: Members, tmp_path: P
     assert client.batches == []
 
 
+@pytest.mark.slow
 async def test_command_is_applied_once_if_its_write_lands_just_before_the_fence(
     members: Members, tmp_path: Path
 ) -> None:

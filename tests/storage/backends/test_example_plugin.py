@@ -68,6 +68,7 @@ def test_example_backend_declares_all_capabilities(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_example_backend_is_listed_with_its_distribution() -> None:
     (found,) = [each for each in list_backends() if each.scheme == "file"]
     assert (found.distribution, found.importable) == ("mosaik-storage-file", True)
@@ -81,6 +82,7 @@ def test_example_store_file_is_private_to_its_owner(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.slow
 async def test_group_on_example_backend_keeps_its_log_across_restarts(
     members: Members, tmp_path: Path
 ) -> None:

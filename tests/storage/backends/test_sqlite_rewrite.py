@@ -44,6 +44,7 @@ def names_in(directory: Path) -> list[str]:
     return sorted(each.name for each in directory.iterdir())
 
 
+@pytest.mark.slow
 @needs_linux("SQLITE_TMPDIR, and the modification time of a directory")
 def test_rewrite_and_truncation_create_no_file_in_the_temporary_directory(tmp_path: Path) -> None:
     """SQLite deletes a temporary file as soon as it has opened it, so only the directory's time shows it."""

@@ -96,7 +96,7 @@ def assert_corrupt_wal_is_refused(killed: Path, directory: Path, corrupt: Corrup
         store.log(identity())
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("corrupt", CORRUPTIONS)
 def test_open_refuses_corrupt_wal(killed: Path, corrupt: Corruption, tmp_path: Path) -> None:
     assert_corrupt_wal_is_refused(killed, tmp_path, corrupt)
@@ -202,6 +202,7 @@ def test_sqlite_wal_survives_failure_to_copy_it(
     assert log.read_bytes() == corrupted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("open_", [open_and_close, open_existing])
 def test_sqlite_wal_without_database_is_refused_and_preserved(
     killed: Path, tmp_path: Path, open_: Callable[[str], object]

@@ -67,6 +67,7 @@ def leave_records_as_0_15(node: Path, count: int, url: str = "") -> None:
         manifest.set_configured(entry, is_configured=True)
 
 
+@pytest.mark.slow
 def test_deleted_group_leaves_no_file_in_the_manifest(node: Path, durable_backend: str) -> None:
     add(node, durable_backend, key=OTHER_KEY)
     before = files_of(node)
@@ -74,6 +75,7 @@ def test_deleted_group_leaves_no_file_in_the_manifest(node: Path, durable_backen
     assert files_of(node) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["same store", "store that is gone", "server that was left"])
 def test_first_join_removes_the_records_that_0_15_has_left(node: Path, where: str) -> None:
     add(node, "sqlite")
@@ -87,6 +89,7 @@ def test_first_join_removes_the_records_that_0_15_has_left(node: Path, where: st
     assert files_of(node) == before
 
 
+@pytest.mark.slow
 def test_record_stays_while_an_old_store_in_the_data_directory_holds_the_log(node: Path) -> None:
     """Without the record, that store would look like one whose records were lost."""
     require("lmdb")
@@ -97,6 +100,7 @@ def test_record_stays_while_an_old_store_in_the_data_directory_holds_the_log(nod
     assert add(node, "sqlite") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_unmounted", [False, True])
 def test_record_of_a_reset_stays_until_its_missing_store_is_replaced(
     node: Path, tmp_path: Path, is_unmounted: bool
@@ -116,6 +120,7 @@ def test_record_of_a_reset_stays_until_its_missing_store_is_replaced(
     assert add(node, outside) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("joined", ["sqlite", "lmdb"])
 def test_record_of_a_reset_stays_while_the_store_holds_the_empty_log(
     node: Path, joined: str
@@ -184,6 +189,7 @@ STEPS: Final = [
 ]
 
 
+@pytest.mark.slow
 @needs_posix("copies the files of an open store")
 def test_crash_at_any_step_of_a_deletion_raises_no_alarm_and_keeps_the_check(
     node: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

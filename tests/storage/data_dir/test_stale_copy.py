@@ -59,6 +59,7 @@ async def test_unused_store_is_refused_after_one_acknowledgement(
     assert ("older copy" in str(running.cause)) == (bug is None)
 
 
+@pytest.mark.slow
 async def test_write_that_cannot_be_recorded_is_not_acknowledged(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -74,6 +75,7 @@ async def test_write_that_cannot_be_recorded_is_not_acknowledged(
     assert (await write).result == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_copied", [True, False])
 async def test_unused_vote_is_spent_only_if_log_was_copied(
     is_copied: bool, members: Members

@@ -139,7 +139,7 @@ def test_deleted_store_starts_empty_only_after_the_printed_reset(
     refusal(node, "memory")  # A reset permits only one empty start.
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ["lmdb", "sqlite", "memory"])
 def test_reset_accepts_the_url_of_a_store_that_does_not_exist(url: str, node: Path) -> None:
     add(node, "lmdb")
@@ -274,6 +274,7 @@ def test_changed_parameter_is_reported_as_mismatch(node: Path) -> None:
     assert type(ended.value.__cause__) is StorageMismatch
 
 
+@pytest.mark.slow
 def test_opened_store_given_as_an_instance_is_checked(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
     peer = read_key_file(node / KEY_NAME).peer

@@ -45,7 +45,7 @@ def numbers(lines: Sequence[str], word: str) -> list[int]:
 
 
 @pytest.mark.root
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_full_disk_refuses_writes_until_there_is_space(
     durable_backend: str, small: tuple[Path, Resize]
 ) -> None:
@@ -113,7 +113,7 @@ def test_planted_bug_that_hides_failed_commit_is_caught(small: tuple[Path, Resiz
 
 
 @pytest.mark.root
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_unwritable_directory_is_named_in_error(durable_backend: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     mine = tmp_path / "mine"

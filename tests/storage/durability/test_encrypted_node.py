@@ -124,7 +124,7 @@ async def run(*arguments: object, status: int = 0) -> None:
     assert await asyncio.to_thread(main, [str(each) for each in arguments]) == status
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb", "user"])
 async def test_no_file_of_an_encrypted_node_holds_the_marker(
     members: Members, tmp_path: Path, backend: str

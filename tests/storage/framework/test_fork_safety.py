@@ -107,6 +107,7 @@ def test_child_refuses_store_that_was_open_at_fork(durable_backend: str, tmp_pat
     open_storage(durable_backend, peer=PEER, data_dir=tmp_path).close()
 
 
+@pytest.mark.slow
 def test_child_opens_store_that_was_closed_before_fork(tmp_path: Path) -> None:
     for name in ("sqlite", "lmdb"):
         require(name)

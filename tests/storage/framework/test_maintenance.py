@@ -196,6 +196,7 @@ def test_inspected_log_is_read_only_and_must_be_closed(tmp_path: Path) -> None:
         inspect_log(store, identity().group)
 
 
+@pytest.mark.slow_variants
 def test_reset_log_empties_one_log_with_new_store_id(durable_backend: str, tmp_path: Path) -> None:
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     log = store.log(identity())

@@ -30,6 +30,7 @@ def exposed(directory: Path) -> list[str]:
     return [each.name for each in readable if b"1.1....." in each.read_bytes()]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("scheme", ["sqlite", "lmdb", "rocksdb"])
 def test_no_other_user_can_read_a_new_or_a_restored_store(
     scheme: str, volume: Path, caplog: pytest.LogCaptureFixture

@@ -85,6 +85,7 @@ def test_old_store_is_migrated_once_with_its_progress_in_the_log(
     assert not [*tmp_path.rglob("*migrating"), *tmp_path.rglob("set-aside*")]
 
 
+@pytest.mark.slow_variants
 @every_backend
 def test_encrypted_store_is_migrated_without_its_key(
     scheme: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -98,6 +99,7 @@ def test_encrypted_store_is_migrated_without_its_key(
     assert not caplog.messages
 
 
+@pytest.mark.slow_variants
 @every_backend
 def test_old_files_are_unchanged_and_locked_until_the_draft_replaces_them(
     scheme: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -116,6 +118,7 @@ def test_old_files_are_unchanged_and_locked_until_the_draft_replaces_them(
     assert seen == [True]
 
 
+@pytest.mark.slow
 @every_backend
 @pytest.mark.parametrize(
     "damage",
@@ -160,6 +163,7 @@ def test_draft_that_a_crash_has_left_is_deleted_by_the_next_open_and_with_the_st
     assert not draft.exists()
 
 
+@pytest.mark.slow_variants
 @every_backend
 def test_offline_command_migrates_the_store(
     scheme: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -302,6 +306,7 @@ def test_outdated_write_ahead_log_of_an_old_store_is_refused_unchanged(tmp_path:
     assert_refused(tmp_path, "sqlite", CorruptEntry, "is of another state")
 
 
+@pytest.mark.slow
 def test_deleting_a_store_removes_the_mark_of_its_unreclaimed_space(tmp_path: Path) -> None:
     add(tmp_path, "sqlite")
     (tmp_path / "sqlite.db.converting").touch()

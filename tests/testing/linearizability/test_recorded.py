@@ -21,6 +21,7 @@ def test_recorded_histories_are_present_when_required() -> None:
     assert set(VERDICTS.values()) == {True, False}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("path", VERDICTS, ids=lambda path: path.name)
 def test_checker_matches_recorded_verdict(path: object) -> None:
     (recorded,) = [each for each in VERDICTS if each == path]

@@ -156,6 +156,7 @@ def test_check_warns_about_what_it_could_not_check() -> None:
     assert "no valid Local.enter (not the word)" in arguments
 
 
+@pytest.mark.slow
 def test_check_interrupts_a_command_that_loops(monkeypatch: pytest.MonkeyPatch) -> None:
     class Spin(Machine, name="spin"):
         @command
@@ -192,6 +193,7 @@ class Careless(Machine, name="careless"):
         return range(len(self.names))
 
 
+@pytest.mark.slow
 def test_check_finds_an_event_that_cannot_be_encoded() -> None:
     assert "cannot be saved" in report_of(Careless, examples=[Careless.announce()])
 

@@ -113,6 +113,7 @@ def test_ids_from_a_global_are_found_only_because_the_leader_changes(
     assert "the leader changes" in report_of(GlobalIds, examples=steps)
 
 
+@pytest.mark.slow_variants
 @needs_posix("fork")
 @pytest.mark.parametrize(
     ("function", "timeout", "message"),

@@ -109,6 +109,7 @@ async def run_once(directory: Path, **options: Any) -> ClusterNode:
         return cluster.nodes[0]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("empty_pool")
 async def test_hash_seeds_differ_within_a_cluster_and_after_a_restart(tmp_path: Path) -> None:
     cluster = cluster_in(tmp_path, nodes=2)
@@ -135,6 +136,7 @@ async def test_fixed_hash_seed_holds_unless_the_cluster_is_instrumented(
             assert len({facts_of(node)["hash"] for node in cluster}) == seeds
 
 
+@pytest.mark.slow
 async def test_forked_node_finds_the_same_process_as_a_new_interpreter(tmp_path: Path) -> None:
     fork, new = await run_once(tmp_path / "a"), await run_once(tmp_path / "b", wrapper=["env"])
     assert is_forked(fork)
@@ -142,6 +144,7 @@ async def test_forked_node_finds_the_same_process_as_a_new_interpreter(tmp_path:
     assert facts_of(fork)["process"] == facts_of(new)["process"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("empty_pool")
 async def test_next_node_of_a_template_has_new_code_and_settings_and_no_old_state(
     tmp_path: Path, application: Path, monkeypatch: pytest.MonkeyPatch
@@ -216,6 +219,7 @@ async def test_forked_node_obeys_signals_and_reports_its_exit_status(
             await node.start()
 
 
+@pytest.mark.slow
 async def test_node_of_a_killed_template_is_killed_and_starts_again(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         (node,) = cluster
@@ -237,7 +241,7 @@ async def test_kill_ends_a_node_that_is_still_waiting_for_its_template(tmp_path:
         await process.kill()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "reason",
     ["sitecustomize", "shadowed module", "coverage", "pytest-cov", "python", "release", "system"],
@@ -300,7 +304,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [True, False])
 async def test_no_process_outlives_its_test_run(tmp_path: Path, is_killed: bool) -> None:
     command = [sys.executable, "-X", "dev", "-c", TEST_RUN, str(tmp_path)]

@@ -85,6 +85,7 @@ def types(name: str) -> dict[str, str]:
     return dict(row[:2] for row in sql(f"DESCRIBE 'out/{name}.parquet'"))
 
 
+@pytest.mark.slow
 async def test_columns_have_their_declared_types_and_widen_for_later_rows(
     reader: StateReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -115,6 +116,7 @@ async def test_columns_have_their_declared_types_and_widen_for_later_rows(
         assert sql(f"FROM 'out/{name}.parquet'") == rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["parquet", "csv", "jsonl"])
 async def test_secrets_are_masked(
     reader: StateReader, format: Literal["parquet", "csv", "jsonl"]
@@ -135,6 +137,7 @@ async def test_columns_follow_the_values_without_a_recorded_schema(
     assert types("orders").items() > {("_key", "BIGINT"), ("price", "DECIMAL(38,3)")}
 
 
+@pytest.mark.slow
 async def test_unfinished_index_is_not_exported(reader: StateReader) -> None:
     state = filled(reader)
     rows = state._attributes.rows
@@ -142,6 +145,7 @@ async def test_unfinished_index_is_not_exported(reader: StateReader) -> None:
     assert Path("out/by_who.csv") not in state.export("out", format="csv")
 
 
+@pytest.mark.slow
 @needs_posix("file modes")
 async def test_exported_file_is_private_to_its_owner(reader: StateReader) -> None:
     (path,) = reader.state().export("out", "total")
@@ -173,6 +177,7 @@ class Sheet(Machine, name="sheet"):
     nothing: int | None = None
 
 
+@pytest.mark.slow
 async def test_csv_export_writes_no_text_as_a_formula_unless_it_is_raw(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -40,6 +40,7 @@ async def test_repeat_with_a_wrong_reply_fails(
         await model.repeat(client)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault", [Ledger.record(10), Ledger.expire(9)], ids=["applied twice", "expired early"]
 )

@@ -22,7 +22,7 @@ from tests.campaigns.workloads.endurance.rows import RowModel, summarize
 from tests.services.purge.people import MARK
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["lost write", "repeated visit", "missed visit"])
 def test_row_model_accepts_a_backfill_across_renames_and_refuses_a_fault(
     monkeypatch: pytest.MonkeyPatch, fault: str

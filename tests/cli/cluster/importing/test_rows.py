@@ -177,7 +177,7 @@ async def test_stopped_import_names_the_line_and_its_advice_works(node: Node) ->
         (b"key,valu\xe9\n1,a\n", "the text is not UTF-8"),
     ],
 )
-@pytest.mark.slow_variants
+@pytest.mark.slow
 async def test_import_with_a_bad_header_advises_to_correct_it_and_not_to_skip(
     node: Node, content: bytes, error: str
 ) -> None:
@@ -188,6 +188,7 @@ async def test_import_with_a_bad_header_advises_to_correct_it_and_not_to_skip(
     assert "--skip" not in errors
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_export_starts_again_when_its_member_is_lost(
     node: Node, monkeypatch: pytest.MonkeyPatch

@@ -114,6 +114,7 @@ CELLS = st.sampled_from([None, "key", "_key", "Value", r"\N"]) | st.text(
 )
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=150, deadline=None)
 @given(st.lists(st.tuples(CELLS, CELLS), max_size=6), st.sampled_from([1, 2]), st.booleans())
 def test_exported_csv_imports_as_the_same_texts(rows, width, raw):

@@ -54,6 +54,7 @@ sys.exit(7)
 """
 
 
+@pytest.mark.slow
 def test_web_member_connects_after_setup_and_its_status_is_the_nodes(host: Host) -> None:
     host.start(command=[sys.executable, "-c", WEB_APPLICATION])
     assert host.process.communicate(timeout=TIMEOUT)[0] == "Client 1\n"
@@ -89,6 +90,7 @@ def test_new_log_inside_a_release_is_refused_but_an_existing_one_opens(host: Hos
     assert "deleting that release deletes the data" in host.log
 
 
+@pytest.mark.slow
 @needs_signals
 def test_sighup_deploys_only_changed_code_that_the_group_accepts(host: Host) -> None:
     host.release("one")

@@ -273,6 +273,7 @@ def test_every_promise_of_the_help_has_a_test() -> None:
     assert {each.partition(": ")[0] for each in promises.split("\n\n")} == COVERED
 
 
+@pytest.mark.slow_variants
 @covers("Standard streams")
 def test_command_uses_and_closes_the_standard_streams(service: Service) -> None:
     assert service.process.stdin is not None
@@ -327,6 +328,7 @@ def test_command_ignores_what_was_ignored_and_blocks_nothing(service: Service) -
     assert not service.ask("len(signal.pthread_sigmask(signal.SIG_BLOCK, []))")
 
 
+@pytest.mark.slow
 @covers("Signals to the process")
 def test_command_gets_each_signal_once(service: Service) -> None:
     names = ["TERM", "QUIT", "USR1", "ALRM", "WINCH", "TTIN", "TTOU", "TSTP", "CONT", "RTMIN"]

@@ -34,6 +34,7 @@ def cross(edit: str, combinations: Sequence[Sequence[str]], seed: int = SEED) ->
     return counts
 
 
+@pytest.mark.slow
 def test_added_member_of_a_key_is_recorded() -> None:
     assert cross("add a member", [("table_key",)])["recorded release"]
 

@@ -53,6 +53,7 @@ def test_rejected_command_leaves_none_of_many_writes(shop):
     assert shop.changes(reject) == []
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("other", ["a[5]", "a[590]", "b[0]"])
 def test_object_in_two_of_many_rows_fails_the_command(shop, other):
     def share(machine):
@@ -91,6 +92,7 @@ def test_write_after_a_container_was_saved_does_not_reach_the_leaders_copy(shop,
         shop.changes(write)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_indexed", [False, True])
 def test_put_all_has_the_result_of_single_puts_and_spares_a_fork(is_indexed):
     def contents(rows):

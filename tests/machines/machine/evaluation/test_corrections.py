@@ -99,10 +99,12 @@ async def total_after(path: str, members: Members) -> int:
     return machine.total
 
 
+@pytest.mark.slow
 async def test_leader_runs_correction_with_a_proof(members: Members) -> None:
     assert await total_after("proved", members) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["member", "batch", "pack", "copied into a pack", "timer", "task"])
 async def test_leader_refuses_correction_on_other_paths(path: str, members: Members) -> None:
     assert await total_after(path, members) == 0

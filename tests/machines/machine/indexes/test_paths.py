@@ -158,6 +158,7 @@ def test_only_members_of_protocol_9_are_sent_a_path():
     assert code.structure_of(older) != code.structure_of(without.declaration)
 
 
+@pytest.mark.slow
 async def test_leader_without_the_index_keeps_it_under_other_names_for_its_steps(members):
     indexed = release(
         owner("tags: list[str]"), field("owner: Owner"), index("tuple[str, str]", "owner.tags")

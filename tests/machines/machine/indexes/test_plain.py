@@ -91,6 +91,7 @@ def outcome(read, *arguments):
         return type(error), str(error)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_index_equals_a_scan_after_any_edits_in_place(seed):
     random, machine = Random(seed), Rows()

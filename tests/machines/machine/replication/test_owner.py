@@ -42,6 +42,7 @@ class Tally(Machine, name="tally"):
         self.total += 1
 
 
+@pytest.mark.slow
 async def test_slow_commands_wait_for_a_write_only_if_the_heartbeats_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

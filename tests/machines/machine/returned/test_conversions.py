@@ -77,6 +77,7 @@ def test_member_that_is_no_text_stays_unknown() -> None:
     assert type(seen[0][0]) is Unknown
 
 
+@pytest.mark.slow
 async def test_retry_under_new_code_gets_the_cached_result_with_members(members: Members) -> None:
     member = await members.add(DURABLE)
     await deploy(member, OLD)

@@ -65,12 +65,14 @@ def _is_refused(seen: tuple[object, object], reason: str) -> bool:
     return all(isinstance(each, str) and reason in each for each in seen)
 
 
+@pytest.mark.slow
 def test_added_field_has_its_recorded_default_after_an_edit_of_that() -> None:
     group = Group([], fee(5), fee(30), [*fee(30), *RENAMED])
     assert group.read(0, fee(30)) == _with_fee(5)
     assert group.read(2, []) == ({"number": 1, "total": 700}, {"limit": 2000})
 
 
+@pytest.mark.slow
 def test_recorded_default_stays_when_its_class_becomes_stored_and_no_longer_is() -> None:
     stored = ("    paid: int = 0\n", "    paid: int = 0\n    last: list[Receipt] = []\n")
     group = Group([], fee(5), [*fee(30), stored], [*fee(40), stored, *RENAMED], fee(50))
@@ -99,6 +101,7 @@ def test_field_that_a_client_has_renamed_without_a_mark_is_an_error() -> None:
     assert _is_refused(Group([]).read(0, UNMARKED), "StoredAs(")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("releases", "rollout"),
     [([RETIRED], True), ([RETIRED], False), ([RETIRED, DELETED], False)],
@@ -119,6 +122,7 @@ def test_retired_field_does_not_get_the_default_from_its_addition() -> None:
     assert _is_refused(group.read(2, []), "is retired")
 
 
+@pytest.mark.slow
 def test_name_of_a_retired_field_cannot_be_used_again() -> None:
     with pytest.raises(ConfigError, match=r'Receipt\.total .*StoredAs\("total_2"\)'):
         Group([], RETIRED, DELETED, [])
@@ -129,6 +133,7 @@ def test_name_of_a_retired_field_cannot_be_used_again() -> None:
     assert Group([], RETIRED, DELETED, again).read(0, again)[0] == {"number": 1, "total": 0}
 
 
+@pytest.mark.slow
 def test_class_of_a_release_that_was_never_in_force_is_not_filled() -> None:
     def gift(line: str) -> list[Edit]:
         return [
@@ -258,6 +263,7 @@ class Shop(Machine, name="shop"):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_client_older", [True, False])
 async def test_client_keeps_its_calls_and_its_type_across_a_change_from_str_to_an_enum(
     members: Members, is_client_older: bool

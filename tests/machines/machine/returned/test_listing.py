@@ -66,6 +66,7 @@ def test_unlisted_rejection_fails_with_a_line_that_works() -> None:
     assert vars(raised.value) == {"by": 3}
 
 
+@pytest.mark.slow
 async def test_group_sends_an_unlisted_rejection_as_a_plain_one_and_logs_the_line(
     members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:

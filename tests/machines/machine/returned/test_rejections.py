@@ -47,6 +47,7 @@ async def test_rejection_reaches_the_caller_and_the_group_continues(members: Mem
     assert await group.query(Seats.booking("A3")) == Booking("guest")
 
 
+@pytest.mark.slow
 async def test_idempotency_key_repeats_a_rejection_after_a_restart_from_a_snapshot(
     members: Members,
 ) -> None:

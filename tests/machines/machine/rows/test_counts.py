@@ -71,6 +71,7 @@ def compare(random, rows, model):
                 assert rows.sort_key_at(low, high, offset, reverse, bool) == by_offset.get(offset)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_on_disk", [False, True])
 def test_counts_and_offsets_survive_writes_forks_and_restarts(pool, is_on_disk):
     random, model = Random(1), set()
@@ -107,6 +108,7 @@ def test_pages_of_a_checkpoint_are_counted_once_by_forks_that_run_out_of_time(po
     assert read.call_count <= len(rows.pages) + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_on_disk", [False, True])
 def test_threads_read_their_forks_while_the_original_is_written(pool, is_on_disk):
     random, model = Random(2), set(range(KEYS))

@@ -62,6 +62,7 @@ def contents(rows: Rows) -> Any:
     return [*rows.snapshot()], sizes, sort_keys
 
 
+@pytest.mark.slow
 def test_forks_and_checkpoints_equal_rows_in_memory(pool: PagePool) -> None:
     random, (model, rows) = Random(1), filled(pool)
     for _ in range(8):
@@ -131,6 +132,7 @@ def test_copy_of_keys_and_search_for_changes_read_only_changed_pages(
     assert keys.get(7) == ("7", None)
 
 
+@pytest.mark.slow
 def test_full_disk_keeps_pages_in_memory_until_there_is_room(pool: PagePool) -> None:
     random, (model, rows) = Random(1), filled(pool)
     with pytest.MonkeyPatch.context() as patch:
@@ -147,6 +149,7 @@ def test_full_disk_keeps_pages_in_memory_until_there_is_room(pool: PagePool) -> 
     assert pool.file.size < 3 * sum(map(len, model.snapshot()))
 
 
+@pytest.mark.slow
 def test_threads_that_evict_the_pages_of_each_other_lose_no_write(pool: PagePool) -> None:
     model, rows = filled(pool)
 

@@ -42,6 +42,7 @@ def own_rows(harness: Harness) -> list[str]:
     return [name for name in heads if name.startswith((store.SWEEPS, store.KEYS_PREFIX))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("container", CONTAINERS)
 def test_row_that_stays_is_visited_once_whatever_commands_do(container: str) -> None:
     spare = attribute("spare: dict[str, Order] = {}")
@@ -90,6 +91,7 @@ def test_backfill_visits_a_default_and_then_runs_its_command(default: str) -> No
     assert read(harness, f"{CENTS}, self.limit") == repr(("1" * default.count("Order"), 11))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("error", [KeyError, Rejected])
 def test_row_that_raises_stops_the_backfill_before_it(error: type[Exception]) -> None:
     raising = backfill(f"row.cents += 1\n        if key == '003': raise {error.__name__}('no')")
@@ -237,6 +239,7 @@ def test_migration_cannot_start_a_backfill_and_retire_a_field() -> None:
         harness.upgrade()
 
 
+@pytest.mark.slow
 def test_backfill_that_needs_the_release_which_waits_for_it_names_the_way_out() -> None:
     harness = filled(COUNT)
     run(harness, START)

@@ -95,7 +95,7 @@ def test_harness_refuses_to_advance_by_a_timedelta() -> None:
         MachineHarness(Bare).advance(month)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zone", "hour", "moved"),
     [

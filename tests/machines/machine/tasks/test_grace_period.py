@@ -88,7 +88,7 @@ async def runs_across(move: Move, members: list[Member]) -> list[tuple[str, int]
     return [(label, run.attempt) for label, run in SCRIPT.runs]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("move", MOVES)
 async def test_running_task_uses_its_group_and_is_not_repeated(
     move: Move, members: Members

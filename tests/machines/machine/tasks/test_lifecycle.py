@@ -422,7 +422,7 @@ def take_random_step(log: Log, rng: random.Random, label: str) -> None:
     rng.choices(steps, [4, 4, 4, 3, 1, 1, 1, 1, 2])[0]()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_index_and_queues_match_the_states_after_random_steps(seed: int) -> None:
     log, rng = Log(), random.Random(seed)

@@ -29,6 +29,7 @@ class Burst(Machine, name="burst", tasks=[block]):
             block.enqueue()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "most"), [(start_pacer._SLICE, 1), (1000, 10)])
 async def test_one_iteration_starts_only_the_tasks_that_fit_a_slice(
     seconds: float, most: int, members: Members, monkeypatch: pytest.MonkeyPatch
@@ -78,6 +79,7 @@ async def test_status_of_delayed_node_names_the_task_on_a_thread(
     assert problems["task_delays_node"].message.endswith(": chore.")
 
 
+@pytest.mark.slow
 async def test_status_names_a_delaying_task_after_its_end(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

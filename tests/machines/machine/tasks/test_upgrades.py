@@ -76,6 +76,7 @@ def test_task_that_the_upgrade_does_not_help_fails_after_it():
     assert fail_once(till, "on_loop").state == "failed"
 
 
+@pytest.mark.slow
 def test_task_fails_if_the_upgrade_never_ends():
     till = in_rollout("on_loop")
     waited = 0

@@ -33,6 +33,7 @@ async def start_endless(member: Member) -> TaskRun:
     return SCRIPT.runs[0][1]
 
 
+@pytest.mark.slow
 async def test_nothing_runs_before_its_start_is_committed(members: Members) -> None:
     leader, follower, _ = await members.form(3, machine=Office)
     await leader.group.execute(Office.add("a", after=0.5))
@@ -232,6 +233,7 @@ class Extended(Office):
         self.finished.append("archived")
 
 
+@pytest.mark.slow
 async def test_returned_command_waits_for_the_rollout_without_another_run(members: Members) -> None:
     await members.form(3, machine=Office)
     group = await members[0].restart(machine=Extended)

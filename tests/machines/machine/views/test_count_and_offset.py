@@ -101,6 +101,7 @@ def test_real_table_agrees_with_a_sorted_list():
         change(random, table, model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_on_disk", [False, True])
 def test_table_and_index_agree_with_a_sorted_list_in_commands_and_queries(is_on_disk, tmp_path):
     random, harness, entries, index = Random(2), MachineHarness(Shop), {}, {}
@@ -129,6 +130,7 @@ def test_table_and_index_agree_with_a_sorted_list_in_commands_and_queries(is_on_
     assert (tmp_path / "p").exists() == is_on_disk
 
 
+@pytest.mark.slow
 def test_dict_that_is_becoming_a_table_agrees_with_a_sorted_list():
     random, harness, model = Random(3), converting(), {("a", 0): 0}
     for _ in range(2):

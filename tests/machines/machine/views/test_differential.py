@@ -150,7 +150,7 @@ def small_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "_CHUNK_ROWS", 5)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_view_answers_as_the_real_container(kind: str) -> None:
     compare(kind, 300)

@@ -216,6 +216,7 @@ def test_constraint_that_moves_needs_a_release_that_accepts_both() -> None:
     assert refused.advice.startswith("Accept both")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("members", "verdicts"),
     [("HIGH LOW", [Verdict.NEEDS_MARK]), ("FAST SLOW", [Verdict.NEEDS_MARK]), ("SLOW FAST", [])],

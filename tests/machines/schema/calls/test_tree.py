@@ -80,6 +80,7 @@ def test_tree_has_the_paths_of_the_frozen_text(of: str, version: int) -> None:
     assert text.keys() - references <= paths <= text.keys()
 
 
+@pytest.mark.slow
 def test_peer_cannot_describe_calls_that_take_exponential_space(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

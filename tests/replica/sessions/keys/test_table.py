@@ -209,7 +209,7 @@ def run_model(directory: Path, patch: pytest.MonkeyPatch, seeds: range = range(3
     return seen
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(0, 4, 2))
 def test_replicas_and_tip_decide_like_the_model(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

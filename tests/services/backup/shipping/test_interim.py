@@ -154,6 +154,7 @@ async def take_snapshot(group: AnyGroup) -> int:
     return index
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 async def test_leader_replaces_its_interim_base_and_keeps_every_entry(
     members: Members, remote: Remote
@@ -168,6 +169,7 @@ async def test_leader_replaces_its_interim_base_and_keeps_every_entry(
     assert await remote.read() == [*range(1, last + 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 async def test_interim_base_has_no_entries_and_claims_none(
     members: Members, remote: Remote

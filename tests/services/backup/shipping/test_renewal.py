@@ -19,6 +19,7 @@ from tests.support.probes import snapshots_of
 from tests.waiting import leave_time, until
 
 
+@pytest.mark.slow
 async def test_idle_group_renews_its_base_under_one_name_once_per_retention(
     members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -32,6 +32,7 @@ from tests.support.probes import snapshots_of
 from tests.waiting import leave_time, until
 
 
+@pytest.mark.slow
 async def test_leader_ships_every_entry_and_then_nothing_while_idle(
     members: Members, remote: Remote
 ) -> None:
@@ -60,6 +61,7 @@ async def test_follower_ships_if_only_the_leader_lacks_the_bucket(
     assert [each.code for each in (await follower.inspect()).problems] == ["member_backup_problem"]
 
 
+@pytest.mark.slow
 async def test_clean_stop_ships_the_rest(members: Members, remote: Remote) -> None:
     group = (await members.start(steps=shipping(interval=60))).group
     await remote.shipped(await add(group))
@@ -68,6 +70,7 @@ async def test_clean_stop_ships_the_rest(members: Members, remote: Remote) -> No
     assert await remote.read() == [*range(1, last + 1)]
 
 
+@pytest.mark.slow
 async def test_hanging_bucket_delays_no_command_and_shows_as_lag(
     members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -80,6 +83,7 @@ async def test_hanging_bucket_delays_no_command_and_shows_as_lag(
     await until(lambda: not problems(group))
 
 
+@pytest.mark.slow
 async def test_failover_during_an_outage_leaves_no_gap(members: Members, remote: Remote) -> None:
     leader, *followers = groups = await ship_first_base(members, remote, 3)
     await leave_time(15 * INTERVAL)  # Each follower lists the bucket.
@@ -94,6 +98,7 @@ async def test_failover_during_an_outage_leaves_no_gap(members: Members, remote:
     await until(lambda: all(map(pruned, followers)))  # The hold has ended.
 
 
+@pytest.mark.slow
 async def test_outage_beyond_the_hold_prunes_and_a_new_base_follows_the_gap(
     members: Members, remote: Remote
 ) -> None:
@@ -141,6 +146,7 @@ async def test_full_disk_prunes_what_the_backup_lacks(members: Members, remote: 
     await until(lambda: pruned(group) == last)
 
 
+@pytest.mark.slow
 async def test_deleted_run_is_shipped_again_while_the_log_has_it(
     members: Members, remote: Remote
 ) -> None:
@@ -152,6 +158,7 @@ async def test_deleted_run_is_shipped_again_while_the_log_has_it(
     assert await remote.read() == [*range(1, last + 1)]
 
 
+@pytest.mark.slow
 async def test_emptied_bucket_gets_a_new_base_and_is_reported_as_a_gap(
     members: Members, remote: Remote
 ) -> None:
@@ -191,6 +198,7 @@ async def test_rolled_back_disk_stops_its_backup(
     assert remote.objects == before
 
 
+@pytest.mark.slow
 async def test_empty_durable_node_does_not_bootstrap_beside_a_backup(
     members: Members, remote: Remote
 ) -> None:

@@ -44,7 +44,7 @@ async def ship_objects_that_soon_expire(members: Members, remote: Remote) -> Any
     return group
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_marked", [True, False])
 async def test_short_listing_is_reported_and_deletes_nothing(
     members: Members, remote: Remote, monkeypatch: pytest.MonkeyPatch, is_marked: bool

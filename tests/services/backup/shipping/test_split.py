@@ -22,6 +22,7 @@ from tests.support.probes import replica_of
 from tests.waiting import leave_time, until
 
 
+@pytest.mark.slow
 async def test_member_with_its_own_bucket_is_a_problem_that_holds_up_nothing(
     members: Members, remote: Remote
 ) -> None:

@@ -146,6 +146,7 @@ async def test_runs_are_merged_and_a_machine_without_snapshots_expires_nothing(
     assert await remote.read() == [*range(1, last + 1)]
 
 
+@pytest.mark.slow
 async def test_retention_deletes_older_bases_but_never_the_last(
     members: Members, remote: Remote
 ) -> None:
@@ -195,6 +196,7 @@ async def test_corrupt_run_is_reported_and_its_entries_are_shipped_again(
     assert await remote.read() == [*range(1, last + 1)]
 
 
+@pytest.mark.slow
 async def test_slow_base_delays_no_run_and_holds_its_entries(
     members: Members, remote: Remote
 ) -> None:
@@ -236,6 +238,7 @@ async def test_purge_forces_a_base_and_says_when_the_older_objects_expire(
     assert (await remote.read())[:last] == [*range(1, last + 1)]
 
 
+@pytest.mark.slow
 async def test_purge_of_the_backups_returns_once_nothing_older_is_left(
     members: Members, remote: Remote
 ) -> None:
@@ -249,6 +252,7 @@ async def test_purge_of_the_backups_returns_once_nothing_older_is_left(
     assert (await remote.read())[-1] >= last
 
 
+@pytest.mark.slow
 async def test_purge_during_an_outage_drops_the_hold_and_erases_the_backup_later(
     members: Members, remote: Remote
 ) -> None:

@@ -172,7 +172,7 @@ def test_role_that_cannot_add_the_guard_runs_on_until_an_administrator_adds_it(
     assert run_generated_migration(fresh) == []
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_autogenerate_proposes_to_drop_the_tables_only_without_the_filter(
     fresh: ServerUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:

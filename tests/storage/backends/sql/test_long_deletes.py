@@ -80,6 +80,7 @@ def test_postgres_finds_each_step_without_sorting_the_rest_of_the_log(fresh, tmp
         assert "Sort" not in "".join(plan)
 
 
+@pytest.mark.slow_variants
 def test_deletion_that_fails_in_its_last_step_removes_nothing(url):
     def fail_last(count):
         if count < STEP:

@@ -78,6 +78,7 @@ def client(url: str) -> psycopg.Connection[Any]:
     return connection
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["", "ignore_startup_parameters = options"])
 def test_session_pooling_finds_the_log_in_its_schema(
     setting: str, server: ServerUnderTest, tmp_path: Path
@@ -109,6 +110,7 @@ def test_session_pool_of_one_session_is_enough(server: ServerUnderTest, tmp_path
         assert add(tmp_path, url) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "idle"),
     [
@@ -157,6 +159,7 @@ def test_write_in_another_session_fails_if_the_probe_was_inconclusive(
         assert "transaction pooling" in str(store.poisoned)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("inconclusive_probe")
 def test_read_in_another_session_fails_if_the_probe_was_inconclusive(server, tmp_path):
     with (

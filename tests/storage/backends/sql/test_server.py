@@ -357,6 +357,7 @@ def test_long_range_is_read_in_bounded_pages(url: str, monkeypatch: pytest.Monke
 # -- tools ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_log_copy_moves_a_store_to_a_server_and_back(
     subject: ServerUnderTest, tmp_path: Path
 ) -> None:

@@ -114,7 +114,7 @@ test_planted_bug_is_detected = detection_test(
 )
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_planted", [False, True])
 def test_probe_on_lagging_primary_finds_a_new_store(
     fresh: ServerUnderTest, monkeypatch: pytest.MonkeyPatch, is_planted: bool

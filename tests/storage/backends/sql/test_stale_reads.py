@@ -88,7 +88,7 @@ def append(url: str) -> int:
         return log.last_id.index
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tables", [True, False])
 def test_store_behind_a_splitter_has_the_log_and_settings_of_the_primary(
     fresh: ServerUnderTest, splitter: Splitter, has_tables: bool
