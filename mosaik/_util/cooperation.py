@@ -20,6 +20,7 @@ from mosaik._system.gevent import native_rlock
 _FUNCTIONS: Final[tuple[Any, ...]] = (
     Thread.start,
     vars(Future)["__init__"],
+    vars(Condition)["__init__"],
     Condition.wait,
     Event.wait,
     vars(Queue)["get"],
