@@ -83,8 +83,10 @@ async def test_renewals_whose_replies_are_not_read_count_against_the_memory_of_c
 
 @pytest.mark.slow
 async def test_renewal_of_the_application_passes_those_of_the_etcd_port(
-    member: Member, client: GrpcClient
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Nothing passes the commands in flight, and how many those are depends on the host's speed.
+    monkeypatch.setattr("mosaik._util.pace.MAX_INFLIGHT_COMMANDS", ROOM // 6)
     requests = requests_of(member.group)
     with hold_applying(member):
         await flood(client, 3)
