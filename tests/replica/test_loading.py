@@ -45,7 +45,7 @@ from tests.services.operations import post_office
 from tests.services.operations.task_status import post
 from tests.support.fakes import KEY, fast
 from tests.support.members import Member, Members, Settings
-from tests.support.probes import applier_of, driver_of, replica_of, view_of
+from tests.support.probes import applier_of, counters_of, driver_of, replica_of, view_of
 from tests.waiting import leave_time, until
 
 ON_NETWORK: Final = Settings(network={}, memory_links=True)
@@ -587,12 +587,14 @@ async def test_replay_by_code_that_is_too_old_answers_nothing(members: Members) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_quorum", [False, True])
+@pytest.mark.parametrize(
+    ("has_quorum", "lacks"), [(True, "entries"), (True, "a snapshot"), (True, ""), (False, "")]
+)
 async def test_code_that_does_not_fit_the_replayed_state_neither_answers_nor_comes_online(
-    members: Members, has_quorum: bool
+    members: Members, has_quorum: bool, lacks: str
 ) -> None:
     old = release()
-    await members.form(3, machine=old)
+    await members.form(3, machine=old, snapshots={"keep": 1})
     for each in members:
         await each.restart(machine=release(method("refund")))
     leader, member, other = await members.leader_first()
@@ -600,7 +602,12 @@ async def test_code_that_does_not_fit_the_replayed_state_neither_answers_nor_com
     await run(member, "self.schedule(Shop.refund(), after=600, key='late')")
     for each in [member] if has_quorum else [member, leader, other]:
         await each.stop()
+    if lacks:
+        await run(leader, "pass")
+    if lacks == "a snapshot":
+        await leader.group.snapshot()
     await rejoin(member, Settings(machine=old))
     with pytest.raises(GroupTerminated if has_quorum else QueryOffline):
         await member.group.query(old.read("self.limit"), Consistency.WEAK)
     assert replica_of(member.group).state.has_been_ready is False
+    assert counters_of(member.group).snapshots_restored == (lacks == "a snapshot")
