@@ -9,7 +9,7 @@ import pytest
 from mosaik import Rejected, Table
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.views.elements import Elements
-from mosaik.state_machine.values.shapes import _Object
+from mosaik.state_machine.values.plans import PlannedWriter
 from tests.machines.machine.evaluation.replicas import Replicas
 from tests.planting import returns, wraps
 
@@ -72,10 +72,10 @@ def test_write_after_a_container_was_saved_does_not_reach_the_leaders_copy(shop,
     shop.changes(lambda it: it.b.update({0: Item()}))
     late = []
 
-    def splitting(split):
-        return lambda self, value: (
+    def interrupted(encode):
+        return lambda self, value, meter: (
             value.count == -1 and late and late.pop()(),
-            split(self, value),
+            encode(self, value, meter),
         )[1]
 
     def write(machine):
@@ -83,7 +83,7 @@ def test_write_after_a_container_was_saved_does_not_reach_the_leaders_copy(shop,
         machine.b[0].count = -1
         machine.b[len(machine.b)] = Item()
 
-    wraps(_Object.split, splitting).plant(monkeypatch)
+    wraps(PlannedWriter.write, interrupted).plant(monkeypatch)
     shop.changes(write)
     assert not late
     returns(Elements.can_keep_writes, True).plant(monkeypatch)
