@@ -7,12 +7,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 
 from mosaik import EncryptionKey, Machine, command
-from mosaik.cli import main, state
+from mosaik.cli import main
 from tests.client.settings import OVER_TLS
 from tests.replica.snapshots.sole_voter import running
 from tests.support.fakes import KEY
@@ -140,19 +139,18 @@ class Stock(Machine, name="stock"):
 
 @pytest.mark.slow
 @pytest.mark.real_time
-async def test_history_formats_a_command_once_for_all_its_rows(run: Run, tmp_path: Path) -> None:
-    loads = [[1, 2, 3], [4, 5, 6]]
+async def test_history_shows_the_arguments_of_a_command_once(run: Run, tmp_path: Path) -> None:
     async with running(tmp_path / "node", Stock()) as group:
-        await group.execute_many([Stock.load(keys) for keys in loads])
+        await group.execute_many([Stock.load([1, 2, 3]), Stock.load([4, 5])])
         await group.backup("backup")
-    with patch.object(state, "_format_cause", wraps=state._format_cause) as as_text:  # pyright: ignore[reportPrivateUsage]
-        text = await run("state history items --from backup")
-    assert (as_text.call_count, text.count("load("), text.count("+ items[")) == (2, 2, 6)
-    with patch.object(state, "_cause_fields", wraps=state._cause_fields) as as_json:  # pyright: ignore[reportPrivateUsage]
-        lines = (await run("state history items --from backup --json")).splitlines()
-    assert as_json.call_count == 2
-    shown = [(it["arguments"]["keys"], it["after"]) for it in map(json.loads, lines)]
-    assert shown == [(keys, key) for keys in loads for key in keys]
+    text = await run("state history items --from backup")
+    assert (text.count("load("), text.count("+ items[")) == (2, 5)
+    lines = [*map(json.loads, (await run("state history items --from backup --json")).splitlines())]
+    assert [(it["command"], it["after"]) for it in lines] == [("load", it) for it in range(1, 6)]
+    shown = {it["key"]: it["arguments"] for it in lines if "arguments" in it}
+    assert shown == {1: {"keys": [1, 2, 3]}, 4: {"keys": [4, 5]}}
+    row = json.loads(await run("state history items 2 --from backup --json"))
+    assert row["arguments"] == {"keys": [1, 2, 3]}
 
 
 @pytest.mark.real_time
