@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from mosaik._util.logging import printable
 from mosaik.admin.state import NoValue, RowChange
-from mosaik.admin.state.text import to_json, value_text
+from mosaik.machines.machine.inspection.text import to_json, value_text
 from mosaik.primitives.call_names import NAME_FIELD
 
 if TYPE_CHECKING:

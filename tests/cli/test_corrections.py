@@ -13,7 +13,6 @@ import pytest
 from mosaik import Machine, Operator, command
 from mosaik.cli import main
 from mosaik.cli.rows import format_change
-from mosaik.cli.where import rows_where
 from mosaik.client.corrections import CorrectedRow
 from mosaik.machines import Counter
 from tests.client.settings import OVER_TLS
@@ -91,7 +90,6 @@ def test_difference_of_a_list_shows_only_the_changed_item() -> None:
         "- orders[7].lines[1].count = 2",
         "+ orders[7].lines[1].count = 3",
     ]
-    assert [*rows_where([(6, before), (7, after)], [("lines.1.count", "3")])] == [(7, after)]
 
 
 @pytest.mark.real_time

@@ -13,11 +13,10 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from mosaik import ConfigError, Machine, Table, command
-from mosaik.admin.state.state import row_type
-from mosaik.admin.state.text import key_text, value_text
-from mosaik.cli.where import rows_where
-from mosaik.machines.schema.model import Container
+from mosaik.admin.state.state import rows_where
+from mosaik.machines.machine.inspection.text import key_text, value_text
 from mosaik.primitives.ids import Digest
+from mosaik.protocol.operators.row_messages import parse_condition
 from tests.client.settings import OVER_TLS
 
 pytestmark = pytest.mark.real_time
@@ -77,6 +76,7 @@ class Licence:
     crossed: Crossed = Crossed.B
 
 
+TEXTS = [None, "", "null", "=x", "'=x", '"=x"']
 WANTED = Licence(
     Status.ACTIVE,
     Level.HIGH,
@@ -108,11 +108,13 @@ class Licences(Machine, name="licences"):
     rows: Table[str, Licence]
     empty: dict[str, Licence] = {}
     whole: list[Line] = []
+    texts: dict[int, str | None] = {}
 
     @command
     def fill(self) -> None:
         self.rows.update(wanted=replace(WANTED), other=Licence())
         self.whole.append(Line(Status.ACTIVE, Decimal(1)))
+        self.texts.update(enumerate(TEXTS))
 
 
 @pytest.fixture
@@ -124,8 +126,7 @@ async def state(members):
 
 
 def find(state, condition, attribute="rows"):
-    path, _, text = condition.partition("=")
-    rows = rows_where(state.rows(attribute), [(path, text)], *row_type(state, attribute))
+    rows = rows_where(state, attribute, [parse_condition(condition)])
     return [key for key, _ in rows]
 
 
@@ -184,10 +185,7 @@ async def test_impossible_value_is_refused_with_what_the_field_takes(state):
         find(state, "seats=x", "empty")
 
 
-def test_one_text_means_one_value():
-    values = [None, "", "null", "=x", "'=x", '"=x"']
-    rows = [(each, {"a": each}) for each in values]
-    of = (Container("dict", (("str",), ("None", "str"))),)
+async def test_one_text_means_one_value(state):
     for text, expected in {
         "": None,
         "null": None,
@@ -199,4 +197,4 @@ def test_one_text_means_one_value():
         "''=x": "'=x",
         '"\'=x"': "'=x",
     }.items():
-        assert [key for key, _ in rows_where(rows, [("a", text)], of=of)] == [expected], text
+        assert find(state, f"_value={text}", "texts") == [TEXTS.index(expected)], text

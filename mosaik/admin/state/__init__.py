@@ -6,7 +6,7 @@
 from mosaik.admin.state.changes import RowChange
 from mosaik.admin.state.reader import StateReader
 from mosaik.admin.state.state import AttributeReport, State
-from mosaik.admin.state.values import EnumMember, NoValue, Record
+from mosaik.machines.machine.inspection.values import EnumMember, NoValue, Record
 
 __all__ = [
     "AttributeReport",

@@ -12,13 +12,13 @@ from mosaik._system.fs import is_dir
 from mosaik.admin.backup_set import check_backups
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import ProgressTracker, no_progress
-from mosaik.admin.state.attributes import Attributes, unknown_attribute
 from mosaik.admin.state.changes import RowChange, Wanted, apply_and_compare
 from mosaik.admin.state.replay import Replay, effects_of, no_rows_error
 from mosaik.admin.state.state import State
-from mosaik.admin.state.text import key_matcher
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
+from mosaik.machines.machine.inspection.attributes import Attributes, unknown_attribute
+from mosaik.machines.machine.inspection.text import key_matcher
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.encryption import EncryptionKey, keys_in_use, using_keys
 from mosaik.primitives.entry import Entry

@@ -13,13 +13,13 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Any
 
-from mosaik.admin.state.attributes import Attributes
 from mosaik.admin.state.state import State
 from mosaik.consensus import advance_metadata
 from mosaik.errors import GroupMismatch
 from mosaik.machines.machine.base import Machine, runner_of
 from mosaik.machines.machine.evaluation.effects import CommandEffects, decode_effects
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MAGIC
+from mosaik.machines.machine.inspection.attributes import Attributes
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata, SnapshotRef

@@ -1,7 +1,7 @@
 """`State`: the attributes of a `Machine` at one log index."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -9,14 +9,15 @@ from typing import Any, Final, Literal
 import msgspec
 
 from mosaik.admin.progress import ProgressTracker, no_progress
-from mosaik.admin.state.attributes import Attributes, unknown_attribute
 from mosaik.admin.state.export.directory import write_directory
-from mosaik.admin.state.export.plain import entry_types, item_type
-from mosaik.admin.state.text import key_matcher
-from mosaik.admin.state.values import NoValue
 from mosaik.errors import ConfigError
-from mosaik.machines.schema.model import Field, FieldPath, Index, Schema, Type, spell
+from mosaik.machines.machine.inspection.attributes import Attributes, unknown_attribute
+from mosaik.machines.machine.inspection.conditions import RowFilter
+from mosaik.machines.machine.inspection.text import key_matcher
+from mosaik.machines.machine.inspection.values import NoValue
+from mosaik.machines.schema.model import Field, FieldPath, Index, Schema, spell
 from mosaik.machines.schema.renames import renamed_schema
+from mosaik.protocol.operators.row_messages import Condition
 from mosaik.storage.backup.point import Moment
 
 
@@ -160,15 +161,14 @@ def indexed_row(state: State, index: str, key: Any) -> tuple[str, Any] | None:
     return next(((source, value) for it, value in state.rows(source, key) if it == key), None)
 
 
-def row_type(state: State, attribute: str) -> tuple[Schema, Type]:
-    """Return the recorded schema, and the type that it declares for the values of an attribute's rows."""
-    attributes = state._attributes  # pyright: ignore[reportPrivateUsage]
-    name = attributes.names().get(attribute, attribute)
-    schema = attributes.classes.schema
-    of = schema.attributes[name].type if name in schema.attributes else ()
-    if name in attributes.rows_of(name).collections:
-        of = entry_types(of)[1] or item_type(of)
-    return schema, of
+def rows_where(
+    state: State, attribute: str, conditions: Sequence[Condition]
+) -> Iterator[tuple[Any, Any]]:
+    """Yield the rows of an attribute that meet all conditions."""
+    name = state._stored_name(attribute)  # pyright: ignore[reportPrivateUsage]
+    test = RowFilter(state._attributes, name, conditions)  # pyright: ignore[reportPrivateUsage]
+    yield from (row for row in state.rows(attribute) if test.holds(*row))
+    test.require_sense(has_seen_all=True)
 
 
 def _describe_types(schema: Schema) -> dict[str, str]:

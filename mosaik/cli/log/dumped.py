@@ -12,13 +12,13 @@ import msgspec
 
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.snapshots import SnapshotFiles
-from mosaik.admin.state.attributes import Attributes
 from mosaik.admin.state.changes import RowChange, apply_and_compare
 from mosaik.admin.state.replay import Replay, effects_of
 from mosaik.admin.verify import PrunedRange, dump_log
 from mosaik.cli.options import is_backup_file
 from mosaik.cli.output import format_error, print_warning
 from mosaik.errors import CodecError, ConfigError, CorruptEntry, MosaikError
+from mosaik.machines.machine.inspection.attributes import Attributes
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef

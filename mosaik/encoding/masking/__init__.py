@@ -8,8 +8,8 @@ with a `Declared`, which describes its declared type, replaces each secret with 
 field with ``exclude=True``.
 
 There is one walk, and one kind of `Declared` for each source of types. `declared` reads the annotations of
-the application's code. `mosaik.admin.state.declared` reads the schema in the log, for tools that lack the
-application's code.
+the application's code. `mosaik.machines.machine.inspection.masks` reads the schema in the log, for
+tools that lack the application's code.
 
 Only code that shows values calls this package. Commands, queries and watches carry their values unmasked.
 """

@@ -5,6 +5,7 @@
 * `rows/` holds the state, `cells` converts its values, and `views/` presents it as containers.
 * `evaluation/` turns a command into effects, and `indexes/` adds those of each `IndexOf`.
 * `checks/` finds the stored values that a schema does not allow.
+* `inspection/` shows and searches the rows without the application's code.
 * `sweeps/` works on all rows of an attribute in slices, for indexes, retired fields and backfills.
 * `tasks/` has the calls that a command enqueues, and that run after its commit.
 * `processes/` has the child processes in which tasks may run.

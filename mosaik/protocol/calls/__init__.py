@@ -1,6 +1,7 @@
 """The parts of a command or query that are the same for a member and for a client.
 
 * `command_codec` encodes and validates commands, and `importing` submits many in rounds.
+* `cells/` reads an argument from the text in a file.
 * `results` has the public types, and `encoded_result` has a result that is not yet decoded.
 * `key_conflict` builds the error for an idempotency key that was reused for another command.
 * `sender_rules` decides how a sender retries its commands.

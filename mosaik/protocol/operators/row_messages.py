@@ -1,13 +1,16 @@
 """What an operator and a member send each other to show and correct single rows of a `Machine`."""
 
-from typing import Any, Final
+import re
+from typing import Any, Final, Literal
 
 import msgspec
 
+from mosaik.errors import ConfigError
 from mosaik.primitives.machine_spec import MachineSpec
 
 #: The context with which a member that has an encryption key encrypts the rows, as it does a backup.
 ROWS_CONTEXT: Final = b"rows for an operator"
+_CONDITION: Final = re.compile(r"([^<>=]*?)(!=|<=|>=|<>|=|<|>)(.*)", re.DOTALL)
 
 
 class Edit(msgspec.Struct, frozen=True):
@@ -19,6 +22,32 @@ class Edit(msgspec.Struct, frozen=True):
     attribute: str
     key: str | None
     fields: dict[str, str] | None
+
+
+class Condition(msgspec.Struct, frozen=True, array_like=True):
+    """A comparison of the value at the dotted path `field` of a row with the value that `text` spells."""
+
+    field: str
+    operator: Literal["=", "!=", "<", "<=", ">", ">="]
+    text: str
+
+
+def parse_condition(text: str) -> Condition:
+    """Read a condition such as "attempt>=3" or "state = done". Raise `ConfigError` if it is malformed."""
+    found = _CONDITION.fullmatch(text) if type(text) is str else None
+    if found is None or not found[1].strip():
+        raise ConfigError(
+            "a condition is FIELD=VALUE, such as status=open, or has !=, <, <=, > or >= in place of =; "
+            "put it in quotes in a shell"
+        )
+    field, operator, value = found.groups()
+    # A value may start with a space, unless one also precedes the operator.
+    parts = (
+        field.strip(),
+        operator.replace("<>", "!="),
+        value.lstrip() if field[-1] == " " else value,
+    )
+    return msgspec.convert(parts, Condition)
 
 
 class Excerpt(msgspec.Struct):

@@ -12,7 +12,7 @@ import pytest
 
 from mosaik import Machine, command
 from mosaik.admin.state import StateReader
-from mosaik.admin.state.text import to_json
+from mosaik.machines.machine.inspection.text import to_json
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_spec
 from mosaik.primitives.machine_spec import machine_spec_codec

@@ -17,9 +17,9 @@ import pytest
 
 from mosaik import Machine, Table, command
 from mosaik.admin.state import NoValue, StateReader
-from mosaik.admin.state.text import to_json
 from mosaik.errors import ConfigError, CorruptEntry, GroupMismatch, NotRetained, PermissionDenied
 from mosaik.machines import KeyValue
+from mosaik.machines.machine.inspection.text import to_json
 from tests.replica.snapshots.sole_voter import running
 from tests.support.fakes import KEY
 from tests.support.members import SERVING, Members

@@ -103,7 +103,7 @@ TABLES: Final[Mapping[str, Mapping[str, Sequence[str]]]] = {
         "rows": (
             "client.corrections:MAX_EDITS_BYTES",
             "client.corrections:_MAX_REASON",
-            "cli.cluster.importing.limits:MAX_ROW_SIZE",
+            "protocol.calls.cells.limits:MAX_ROW_SIZE",
         ),
         "kv": (
             "services.status.limits:quota_bytes",

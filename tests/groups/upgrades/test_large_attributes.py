@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from mosaik.admin.state.attributes import Attributes
 from mosaik.errors import ConfigError, DuplicateKey, VersionNotInForce
+from mosaik.machines.machine.inspection.attributes import Attributes
 from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.services.status.build import build_report
 from mosaik.testing import MachineHarness

@@ -12,9 +12,9 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from mosaik.admin.state.export.plain import Plain
-from mosaik.admin.state.values import Record
 from mosaik.encoding.tabular import COLLECTIONS, json_scalar
+from mosaik.machines.machine.inspection.plain import Plain
+from mosaik.machines.machine.inspection.values import Record
 from mosaik.machines.schema.model import Alternative, ClassKind, Constant, Container, Type, tag_of
 
 DECIMAL_DIGITS: Final = 38

@@ -17,12 +17,12 @@ from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.arrow import load_arrow
 from mosaik._util.given_paths import check_path
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
-from mosaik.admin.state.attributes import Attributes, unknown_attribute
 from mosaik.admin.state.export.formats import WRITERS, Writer, write_csv
-from mosaik.admin.state.export.plain import Plain
 from mosaik.admin.state.export.table import Table
-from mosaik.admin.state.values import NoValue
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
+from mosaik.machines.machine.inspection.attributes import Attributes, unknown_attribute
+from mosaik.machines.machine.inspection.plain import Plain
+from mosaik.machines.machine.inspection.values import NoValue
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.machines.schema.model import Schema, tag_of
 

@@ -8,8 +8,8 @@ import msgspec
 
 from mosaik._util.arrow import load_arrow
 from mosaik.admin.state.export.columns import DECIMAL_DIGITS, Heading, Kind
-from mosaik.admin.state.export.plain import json_text
 from mosaik.encoding.tabular import NULL_ROW, escape_formula, fold_name, json_scalar
+from mosaik.machines.machine.inspection.plain import json_text
 
 Batches = Iterable[list[list[Any]]]
 Writer = Callable[[BinaryIO, list[Heading], Batches], None]

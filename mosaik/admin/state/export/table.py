@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
-from mosaik.admin.state.attributes import Attributes
 from mosaik.admin.state.export.columns import Column, Heading
-from mosaik.admin.state.export.plain import Plain, entry_types, item_type, json_text
-from mosaik.admin.state.values import NoValue, Record
 from mosaik.encoding.tabular import COLLECTIONS, KEY_COLUMN
+from mosaik.machines.machine.inspection.attributes import Attributes
+from mosaik.machines.machine.inspection.plain import Plain, entry_types, item_type, json_text
+from mosaik.machines.machine.inspection.values import NoValue, Record
 from mosaik.machines.schema.model import ANY, Container, Type
 
 _VALUE_COLUMN: Final = "value"

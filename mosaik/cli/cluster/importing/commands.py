@@ -8,14 +8,14 @@ column's name do not matter.
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from typing import Any, NamedTuple, get_args
 
-from mosaik.cli.cluster.importing.cells import OMITTED, CellReader, describe_lacking
-from mosaik.cli.cluster.importing.dialect import Dialect
-from mosaik.cli.cluster.importing.findings import Findings
 from mosaik.encoding.annotations import bare_type, bound_fields, class_in, unaliased
 from mosaik.encoding.masking import excluded_fields, masked_text
 from mosaik.encoding.records import is_record, record_constructor
 from mosaik.encoding.tabular import KEY_COLUMN, fold_name
 from mosaik.encoding.wire_type import allows_extra, extra_type
+from mosaik.protocol.calls.cells.dialect import Dialect
+from mosaik.protocol.calls.cells.findings import Findings
+from mosaik.protocol.calls.cells.reader import OMITTED, CellReader, describe_lacking
 
 #: The name of a field, the position of its column, and what reads a cell of that.
 _Source = tuple[str, int, Callable[[Any], Any]]

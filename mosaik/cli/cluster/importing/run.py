@@ -16,7 +16,6 @@ from mosaik._util.logging import printable
 from mosaik._util.read_ahead import read_ahead
 from mosaik.cli.cluster.connection import Exit, status_of
 from mosaik.cli.cluster.importing.commands import ColumnError, CommandBuilder
-from mosaik.cli.cluster.importing.dialect import Dialect
 from mosaik.cli.cluster.importing.files import format_of
 from mosaik.cli.cluster.importing.files.base import RowFile, UnreadableFile
 from mosaik.cli.echo import echo
@@ -24,6 +23,7 @@ from mosaik.cli.output import ProgressBar, format_count, print_warning, progress
 from mosaik.client import Client
 from mosaik.errors import ERROR_RESULTS, ConfigError, ImportStopped, Rejected
 from mosaik.machines import StateMachine
+from mosaik.protocol.calls.cells.dialect import Dialect
 from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.protocol.calls.importing import describe_outcome
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from mosaik.cli.cluster.importing.commands import CommandBuilder
-from mosaik.cli.cluster.importing.dialect import Dialect
 from mosaik.cli.cluster.importing.files import format_of
+from mosaik.protocol.calls.cells.dialect import Dialect
 
 
 class Point(NamedTuple):

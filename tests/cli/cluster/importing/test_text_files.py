@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from mosaik.admin.state.export.columns import Heading, Kind
 from mosaik.admin.state.export.formats import write_csv
 from mosaik.cli.cluster.importing.files import base
-from mosaik.cli.cluster.importing.limits import MAX_ROW_SIZE, MAX_VALUES
+from mosaik.protocol.calls.cells.limits import MAX_ROW_SIZE, MAX_VALUES
 from tests.cli.cluster.importing.reading import open_rows, read
 
 ARGUMENTS = ("full_name", str), ("age", int)

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from mosaik._util.text_files import iter_text
 from mosaik.cli.cluster.importing.commands import ColumnError, CommandBuilder
-from mosaik.cli.cluster.importing.dialect import Dialect
-from mosaik.cli.cluster.importing.limits import MAX_ROW_SIZE
 from mosaik.cli.encoding_option import describe_encoding
+from mosaik.protocol.calls.cells.dialect import Dialect
+from mosaik.protocol.calls.cells.limits import MAX_ROW_SIZE
 
 #: The names of the columns and the cells, of which an empty one is None. Or why the row cannot be read.
 type Row = tuple[tuple[str, ...], Sequence[Any]] | ValueError

@@ -19,8 +19,8 @@ from mosaik.cli.cluster.importing.files.base import (
     distinct,
     find_undecoded,
 )
-from mosaik.cli.cluster.importing.limits import MAX_ROW_SIZE, MAX_VALUES, check_csv, row_too_large
 from mosaik.encoding.tabular import NULL_ROW, fold_name, unescape_formula
+from mosaik.protocol.calls.cells.limits import MAX_ROW_SIZE, MAX_VALUES, check_csv, row_too_large
 
 _SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs"}
 #: The header is looked for in this many lines, and in about this many characters.

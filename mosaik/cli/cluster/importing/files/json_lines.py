@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from mosaik.cli.cluster.importing.files.base import Row, TextFile
-from mosaik.cli.cluster.importing.limits import MAX_ROW_SIZE, check_json, row_too_large
+from mosaik.protocol.calls.cells.limits import MAX_ROW_SIZE, check_json, row_too_large
 
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 

@@ -12,10 +12,10 @@ import msgspec
 
 from mosaik._util.arrow import load_arrow
 from mosaik.cli.cluster.importing.commands import CommandBuilder
-from mosaik.cli.cluster.importing.dialect import Dialect
 from mosaik.cli.cluster.importing.files.base import Row, RowFile, UnreadableFile, distinct
-from mosaik.cli.cluster.importing.limits import MAX_ROW_SIZE, MAX_VALUES
 from mosaik.errors import ConfigError
+from mosaik.protocol.calls.cells.dialect import Dialect
+from mosaik.protocol.calls.cells.limits import MAX_ROW_SIZE, MAX_VALUES
 
 _READ_BYTES: Final = 1 << 20
 _READ_ROWS: Final = 4096

@@ -7,7 +7,7 @@ two readings.
 import re
 from typing import Final
 
-from mosaik.cli.cluster.importing.findings import Findings
+from mosaik.protocol.calls.cells.findings import Findings
 
 #: Other marks than a point and a comma can only separate thousands.
 _SPACES: Final = " '\u2019\u00a0\u202f"

@@ -16,16 +16,6 @@ from typing import Any, Final, Literal, NotRequired, Required, get_args, get_ori
 
 import msgspec
 
-from mosaik.cli.cluster.importing.dialect import Dialect
-from mosaik.cli.cluster.importing.findings import Findings
-from mosaik.cli.cluster.importing.fractions import FINE_FRACTION, cut_fractions, is_clock
-from mosaik.cli.cluster.importing.limits import check_json
-from mosaik.cli.cluster.importing.spellings import (
-    has_two_readings,
-    respell_date,
-    respell_number,
-    respell_time,
-)
 from mosaik.encoding.annotations import annotations_within, bare_type, class_in, union_members
 from mosaik.encoding.codec import json_decoder
 from mosaik.encoding.masking import MASK, excluded_fields
@@ -35,6 +25,16 @@ from mosaik.encoding.tabular import COLLECTIONS, NOT_FINITE, json_scalar
 from mosaik.encoding.text_form import is_textual
 from mosaik.encoding.wire_type import extended, validated_class
 from mosaik.primitives.ids import Digest
+from mosaik.protocol.calls.cells.dialect import Dialect
+from mosaik.protocol.calls.cells.findings import Findings
+from mosaik.protocol.calls.cells.fractions import FINE_FRACTION, cut_fractions, is_clock
+from mosaik.protocol.calls.cells.limits import check_json
+from mosaik.protocol.calls.cells.spellings import (
+    has_two_readings,
+    respell_date,
+    respell_number,
+    respell_time,
+)
 
 #: What an empty cell gives if the argument or field should get its default.
 OMITTED: Final = object()

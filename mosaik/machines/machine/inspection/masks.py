@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any, Final
 
-from mosaik.admin.state.values import Record
 from mosaik.encoding.masking import Declared, Masked, Parts, masked
 from mosaik.encoding.text_classes import SECRET
 from mosaik.encoding.text_form import SECRET_LABEL
+from mosaik.machines.machine.inspection.values import Record
 from mosaik.machines.schema.calls import tree
 from mosaik.machines.schema.contents import SpecContents
 from mosaik.machines.schema.model import (

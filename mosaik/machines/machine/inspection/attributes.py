@@ -9,13 +9,15 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from typing import Any, Final
 
-from mosaik.admin.state.declared import Mask, Masks
-from mosaik.admin.state.values import NoValue, StandIns
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.cells import CellCodec, find_header
 from mosaik.machines.machine.evaluation.effects import decode_effects
+from mosaik.machines.machine.inspection.masks import Mask, Masks
+from mosaik.machines.machine.inspection.plain import entry_types, item_type
+from mosaik.machines.machine.inspection.values import NoValue, StandIns
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.schema.model import Container, Type
 from mosaik.machines.schema.spec import contents_of
 from mosaik.primitives.machine_spec import MachineSpec
 
@@ -93,6 +95,16 @@ class Attributes:
                 yield identity, exact, value
             else:
                 yield sort_key, sort_key - first if type(sort_key) is int else key, value
+
+    def row_types(self, name: str) -> tuple[Type, Type]:
+        """Return the declared types of the keys and of the values of an attribute's rows, where known."""
+        of = self.masks.type_of(name) if name in self.classes.schema.attributes else ()
+        if name not in self.rows_of(name).collections:
+            return (), of
+        if any(types := entry_types(of)):
+            return types
+        is_set = any(isinstance(it, Container) and it.name.lower().endswith("set") for it in of)
+        return (item_type(of), ("None",)) if is_set else (("int",), item_type(of))
 
     def decoders(self, name: str) -> tuple[Callable[[Cell], Any], Callable[[Cell], Any]]:
         """Return two functions that decode a container attribute's stored keys and values, hiding secrets."""

@@ -1,7 +1,7 @@
 """Convert a machine's values to their exported form, which is the JSON that ``mosaik execute`` reads.
 
-A `Type` is a union: a tuple of the alternatives that the log records for a value. The output of
-`mosaik.admin.state.text` is for people instead: it names every class, and shows an enum's member by its name.
+A `Type` is a union: a tuple of the alternatives that the log records for a value. The output of `text`
+is for people instead: it names every class, and shows an enum's member by its name.
 """
 
 from collections.abc import Iterable
@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.admin.state.values import EnumMember, Record
 from mosaik.encoding.tabular import COLLECTIONS, JSON_SCALARS, json_scalar
 from mosaik.encoding.wire_type import TAG_FIELD
+from mosaik.machines.machine.inspection.values import EnumMember, Record
 from mosaik.machines.schema.model import (
     ANY,
     ClassKind,

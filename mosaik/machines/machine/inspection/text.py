@@ -8,8 +8,8 @@ from enum import Enum
 from math import isfinite
 from typing import Any, Final
 
-from mosaik.admin.state.values import EnumMember, NoValue, Record
 from mosaik.encoding.clocks import show_clock
+from mosaik.machines.machine.inspection.values import EnumMember, NoValue, Record
 from mosaik.primitives.call_names import NAME_FIELD
 
 _MAX_DEPTH: Final = 100
