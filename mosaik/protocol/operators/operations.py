@@ -156,6 +156,14 @@ class ApplyCorrection(Correction, frozen=True, tag=43):
     key: str = ""
 
 
+class PreviewStep(PreviewCorrection, frozen=True, tag=46):
+    """Send the first changes of one step of a bulk correction. ``edits`` is a `Step`, as JSON."""
+
+
+class ApplyStep(ApplyCorrection, frozen=True, tag=47):
+    """Make one step of a bulk correction. The result is the log index and the packed `StepResult`."""
+
+
 class ListTasks(_Operation, frozen=True, tag=24):
     """List the first tasks of a `Machine` that match."""
 
@@ -250,6 +258,8 @@ ForCredentials = (
     | ReadRow
     | PreviewCorrection
     | ApplyCorrection
+    | PreviewStep
+    | ApplyStep
     | ListTasks
     | RetryTasks
     | CancelTasks

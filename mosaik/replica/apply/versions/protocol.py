@@ -56,6 +56,10 @@ class GroupProtocol:
         others = {each.replica.peer for each in view.configuration.members} - {self._port.peer}
         return len(bonds) == len(others) and self.common_to(bonds) >= GUARDS_RANGES
 
+    def permits(self, version: int) -> bool:
+        """Return True if the log has recorded this version, and no connected member speaks an older one."""
+        return min(self._applier.protocol, self.common_to(self._member_bonds())) >= version
+
     def to_record(self) -> int:
         """Return the protocol version that the leader should record in the log next.
 
