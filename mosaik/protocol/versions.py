@@ -10,7 +10,8 @@ Versions
    operator its own in `Greeting`. A schema may have an index on a nested field or on the items of a list or
    set, which 8 cannot decode. The log and the snapshots have nothing else that 8 cannot read.
 10. The spec of a plain `StateMachine` may say that `Table.delete_range` without a bound removes no row; see
-    `MachineSpec.guards_ranges`. 9 would remove all rows, and stops at such a spec.
+    `MachineSpec.guards_ranges`. 9 would remove all rows, and stops at such a spec. A schema may have
+    an index with a descending field, or one that holds None, which 9 cannot decode.
 
 Negotiation
 -----------
@@ -57,6 +58,8 @@ STATES_HEALTH: Final = 9
 INDEXES_PATHS: Final = 9
 #: The first version that can apply the entries after a spec that `guards_ranges`.
 GUARDS_RANGES: Final = 10
+#: The first version whose schemas can have an index with a descending field, or one that holds None.
+ORDERS_INDEXES: Final = 10
 
 #: The problems that version 8 does not take for ill health. Never add to them.
 BACKGROUND_IN_8: Final = frozenset(

@@ -54,10 +54,12 @@ def for_clients(spec: MachineSpec) -> MachineSpec | None:
     return with_defaults(with_plain_indexes(spec), defaults)
 
 
-def with_plain_indexes(spec: MachineSpec) -> MachineSpec:
+def with_plain_indexes(spec: MachineSpec, *, keeps_paths: bool = False) -> MachineSpec:
     """Return a spec that protocol versions before `INDEXES_PATHS` can decode. It is not for the log.
 
-    An index on a nested field or on items appears as an ordinary table. If it were left out, an older leader
+    With `keeps_paths`, it is for the versions from that one until `ORDERS_INDEXES`.
+
+    An index that they cannot decode appears as an ordinary table. If it were left out, an older leader
     would take this code for its own, and report that no change is pending.
     """
     contents = contents_of(spec)
@@ -66,7 +68,7 @@ def with_plain_indexes(spec: MachineSpec) -> MachineSpec:
     tables = {
         name: replace(each, index=None)
         for name, each in schema.attributes.items()
-        if each.index is not None and not each.index.is_plain
+        if each.index is not None and (each.index.order if keeps_paths else not each.index.is_plain)
     }
     if not tables:
         return spec

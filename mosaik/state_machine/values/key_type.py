@@ -24,6 +24,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 
 from mosaik.encoding.annotations import bare_type, class_in, union_members
 from mosaik.encoding.wire_type import validated_class
+from mosaik.state_machine.values.key_order import KeyOrder
 from mosaik.state_machine.values.keys import table_sort_key_of
 
 #: In the order in which a number is converted.
@@ -58,14 +59,26 @@ class KeyType:
     Args:
         takes_values: Whether to convert a plain value to the enum member that has this value, even
             if the two do not compare equal.
+        order: The order of the keys, if the table is an index that is not sorted as other tables are.
 
     Attributes:
         exact: The classes whose instances need no conversion.
     """
 
-    __slots__ = ("_enums", "_exact_items", "_is_strict", "_takes_values", "_tuples", "exact")
+    __slots__ = (
+        "_enums",
+        "_exact_items",
+        "_is_strict",
+        "_takes_values",
+        "_tuples",
+        "exact",
+        "order",
+    )
 
-    def __init__(self, types: Iterable[Any], *, takes_values: bool = True) -> None:
+    def __init__(
+        self, types: Iterable[Any], *, takes_values: bool = True, order: KeyOrder | None = None
+    ) -> None:
+        self.order: Final = order
         classes: set[Any] = set()
         self._tuples: list[_Tuple] = []
         for member in (bare_type(it) for each in types for it in union_members(bare_type(each))):
@@ -126,7 +139,8 @@ class KeyType:
         if not self._is_strict:
             return True
         converted = self._convert(key, is_bound=True)
-        return converted is not _NO_MATCH and table_sort_key_of(converted) == sort_key
+        sort_key_of = table_sort_key_of if self.order is None else self.order.sort_key
+        return converted is not _NO_MATCH and sort_key_of(converted) == sort_key
 
     def _require(self, given: Any, converted: Any, name: str) -> Any:
         if converted is not _NO_MATCH:
@@ -209,7 +223,7 @@ class KeyType:
         counts: list[int] = []
         for each in self._tuples:
             if types := each.item_types(len(prefix), may_be_short=True):
-                *closed, last = map(KeyType._short_tuples, types, prefix, strict=False)
+                *closed, last = map(KeyType.short_tuples, types, prefix, strict=False)
                 counts += [] if any(closed) else [last]
         if not counts and self._is_strict:
             raise TypeError(
@@ -217,7 +231,8 @@ class KeyType:
             )
         return min(counts, default=0)
 
-    def _short_tuples(self, part: Any) -> int:
+    def short_tuples(self, part: Any) -> int:
+        """Return what `open_tuples` does, but count `part` itself too, unless it is a whole key."""
         if part.__class__ is not tuple or not self._tuples:
             return 0
         inner = self.open_tuples(part)

@@ -24,9 +24,13 @@ from mosaik.primitives.ids import Digest, PeerId
 
 #: Ends a text, a whole number or a tuple. It sorts before every kind.
 END: Final = b"\x00"
-_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, _TUPLE, _UUID, _DATE, MEMBER, _NAIVE, _AWARE = (
+_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, TUPLE, _UUID, _DATE, MEMBER, _NAIVE, _AWARE = (
     bytes([kind]) for kind in range(0xF0, 0xFC)
 )
+#: Stands for None in a field of an index, where it sorts after every kind.
+LAST_NONE: Final = b"\xfc"
+#: The table with which `bytes.translate` inverts each byte, for a descending field of an index.
+INVERTED: Final = bytes(range(255, -1, -1))
 #: Sorts after every kind, and after every byte of UTF-8.
 AFTER: Final = b"\xfe"
 #: What messages call each kind of key, by its first byte. None is no kind, because it may be among any.
@@ -34,16 +38,18 @@ KINDS: Final = {
     **dict.fromkeys((_LOWEST, _NUMBER, _HIGHEST), "a number"),
     _BYTES: "bytes",
     _TEXT: "text",
-    _TUPLE: "a tuple",
+    TUPLE: "a tuple",
     _UUID: "a UUID",
     _DATE: "a date",
     MEMBER: "a member of an enum",
     _NAIVE: "a naive datetime",
     _AWARE: "an aware datetime",
 }
+KINDS.update({first.translate(INVERTED): kind for first, kind in KINDS.items()})
 DATE: Final = KINDS[_DATE]
 #: The kinds that Python cannot compare, although they mean the same.
 TIMES: Final = frozenset(KINDS[each] for each in (_DATE, _NAIVE, _AWARE))
+_DESCENDING_AWARE: Final = INVERTED[_AWARE[0]]
 _ESCAPED: Final = b"\x00\xff"
 _SIMPLE: Final = (type(None), bool, int, float, str, bytes, UUID, date, Digest, PeerId)
 _TABLE_ONLY: Final = (datetime, Decimal)
@@ -71,7 +77,7 @@ def sort_key_of(key: Any) -> bytes:
     if isinstance(key, int):
         return _whole(int(key)) + END
     if isinstance(key, tuple):
-        return _TUPLE + b"".join(map(sort_key_of, parts)) + END
+        return TUPLE + b"".join(map(sort_key_of, parts)) + END
     if isinstance(key, bytes):
         return _BYTES + key.replace(END, _ESCAPED) + END
     if isinstance(key, float) and not isnan(key):
@@ -90,10 +96,16 @@ def table_sort_key_of(key: Any) -> bytes:
     if type(key) is datetime:
         return _moment(key)
     if isinstance(key, tuple):
-        return _TUPLE + b"".join(map(table_sort_key_of, parts)) + END
+        return TUPLE + b"".join(map(table_sort_key_of, parts)) + END
     if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
         return sort_key_of(key)
     return _moment(key) if isinstance(key, datetime) else _decimal(key)
+
+
+def successor(prefix: bytes) -> bytes:
+    """Return the lowest bytes that sort after all those which begin with `prefix`."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1])
 
 
 def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
@@ -104,8 +116,8 @@ def parts_of(key: Any, before: bytes = b"") -> Iterator[tuple[bytes, str]]:
     """
     parts: Any = key
     if isinstance(key, tuple):
-        yield before, KINDS[_TUPLE]
-        before += _TUPLE
+        yield before, KINDS[TUPLE]
+        before += TUPLE
         for each in parts:
             yield from parts_of(each, before)
             before += table_sort_key_of(each)
@@ -121,7 +133,9 @@ def stored_key(key: Any, sort_key: bytes) -> Any:
     time in another zone.
     """
     parts: Any = key
-    if type(key) in (str, int) or _AWARE[0] not in sort_key or isinstance(key, Enum):
+    if type(key) in (str, int) or (_AWARE[0] not in sort_key and _DESCENDING_AWARE not in sort_key):
+        return key
+    if isinstance(key, Enum):
         return key
     if isinstance(key, datetime) and (offset := key.utcoffset()) is not None:
         return key if type(key.tzinfo) is timezone else key.replace(tzinfo=timezone(offset), fold=0)

@@ -1,7 +1,8 @@
 """`IndexOf`, which declares a secondary index, and the checks of that declaration."""
 
 from collections.abc import Iterable, Mapping
-from operator import attrgetter
+from itertools import compress
+from operator import and_, attrgetter, ne
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol, get_args, get_origin
 
@@ -17,12 +18,16 @@ from mosaik.encoding.records import NEVER, retired_of
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.indexes.fields import (
     Getter,
+    IndexedField,
+    allows_none,
     are_records,
     find_field,
+    is_field,
     key_type_at,
     key_type_of,
 )
-from mosaik.machines.schema.model import Index
+from mosaik.machines.schema.model import FieldPath, Index, OrderedField
+from mosaik.state_machine.values.key_order import KeyOrder
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.table import Table
 
@@ -37,12 +42,21 @@ class IndexOf:
     A *record* is a value of the source attribute, such as a dataclass instance. The index has one
     entry per record, whose value is the record's key in the source. The entry's key consists of the
     record's indexed fields and, unless the index is unique, the record's key. The entry's key is a
-    tuple if it has several items. A record with None in one of the fields is left out. Commands and
-    queries read the index as any `Table`, but cannot write to it.
+    tuple if it has several items. Commands and queries read the index as any `Table`, but cannot write to it.
 
-    A field of a nested record is named by its path, such as `"owner.country"`. None at any step
-    leaves the record out. One of the fields may be a list or a set. The record then has an entry for
-    each distinct item other than None, with that item in place of the field. A tuple is one value.
+    A minus sign, as in `"-priority"`, sorts a field in descending order. Keys and bounds keep their natural
+    values, and ranges follow the index's order. Records with equal fields are sorted by their keys,
+    ascending. ``copy()`` keeps the index's order, but a table that is stored, returned or pickled is
+    sorted as any other. So return ``list(index.range())``.
+
+    If a field may be None, the declaration must say what happens to those records. With a key such as
+    `tuple[date | None, int]`, the index holds them after all others, or before them if the field is
+    descending. With `skip_none`, it leaves them out. A unique index always leaves them out.
+
+    A field of a nested record is named by its path, such as `"owner.country"`. It counts as None if any
+    step is None, or is missing from a `TypedDict`. One of the fields may be a list or a set. The record then
+    has an entry for each distinct item, with that item in place of the field, and so none if the list is
+    empty. A list that is None counts as the one item None. A tuple is one value.
 
     An indexed field can have any type that a key of a `Table` can have, such as `datetime` or `Decimal`.
     A range over the index fails if the field holds both naive and aware times, which cannot be ordered.
@@ -66,14 +80,18 @@ class IndexOf:
         *fields: The names or paths of one or more fields of those records, by which the index is sorted.
         unique: Whether to reject a command with `DuplicateKey` if it leaves two records with equal fields,
             or with an item in common.
+        skip_none: Whether to leave out a record that has None in a field for which the key's type lacks None.
 
     Raises:
         ConfigError: An argument is not a name. Defining the machine also raises this error if the
             source or a field does not exist, if a path leads through anything but records, if two
-            fields are lists or sets, or if the types of the table do not match the fields.
+            fields are lists or sets, if the types of the table do not match the fields, or if a field may
+            be None and the declaration does not say what happens then.
     """
 
-    def __init__(self, source: str, *fields: str, unique: bool = False) -> None:
+    def __init__(
+        self, source: str, *fields: str, unique: bool = False, skip_none: bool = False
+    ) -> None:
         if not fields or any(type(each) is not str for each in (source, *fields)):
             raise ConfigError(
                 f"IndexOf takes the names of an attribute and of one or more fields; write `{_FORM}`"
@@ -81,9 +99,11 @@ class IndexOf:
         self._source: Final = source
         self._fields: Final = fields
         self._is_unique: Final = bool(unique)
+        self._skips_none: Final = bool(skip_none)
 
     def __repr__(self) -> str:
-        return str(Index(self._source, self._fields, self._is_unique))
+        text = str(Index(self._source, self._fields, self._is_unique))
+        return f"{text[:-1]}, skip_none=True)" if self._skips_none else text
 
 
 class DeclaredAttribute(Protocol):
@@ -108,6 +128,7 @@ class DeclaredIndex(NamedTuple):
         getters: One function per indexed field, which reads that field from a record.
         types: The `KeyType` of each indexed field, and then of the record's key. None means no conversion.
         items_at: The position among the fields of the list or set whose items are indexed, or None.
+        order: The `order` of the definition.
         has_excluded: Whether one of the fields has ``exclude=True``, so that no message may quote it.
     """
 
@@ -119,6 +140,7 @@ class DeclaredIndex(NamedTuple):
     retired: int
     types: tuple[KeyType | None, ...]
     items_at: int | None
+    order: KeyOrder | None
     has_excluded: bool = False
 
 
@@ -165,24 +187,28 @@ def _declare(
         )
     _require_retired_with(own, source.where, retired_of(source.of))
     if variables_of(source.of):  # A generic machine is checked once it has its arguments.
-        definition = Index(stored_source, fields, is_unique)
-        getters, has_excluded = list[Getter](map(attrgetter, fields)), False
+        names = [each.removeprefix("-") for each in fields]
+        paths = [FieldPath((each,)) for each in names]
+        keeps_none = _declares_none(own, len(fields), is_unique=is_unique)
+        getters, has_excluded = list[Getter](map(attrgetter, names)), False
     else:
         key, records = _key_and_records(own, source)
-        found = [find_field(own.where, records, each) for each in fields]
+        # A key of a TypedDict may itself begin with a minus sign.
+        names = [it if is_field(records, it) else it.removeprefix("-") for it in fields]
+        found = [find_field(own.where, records, each) for each in names]
         for version, step in (each.retired for each in found):
             _require_retired_with(own, step, version)
-        lists = [each for each, it in zip(fields, found, strict=True) if it.path.has_items]
+        lists = [each for each, it in zip(names, found, strict=True) if it.path.has_items]
         if len(lists) > 1:
             raise ConfigError(
                 f"{own.where} is an index by the items of both {lists[0]!r} and {lists[1]!r}, but can "
                 "cover only one list or set. Declare an index for each"
             )
-        parts = [_spelling(each.types, without="None") for each in found]
-        _require_types(own, parts if is_unique else [*parts, key], key)
-        stored = tuple(it.path.steps[0] if it.path.is_plain else it.path for it in found)
-        definition = Index(stored_source, stored, is_unique)
+        paths, keeps_none = [each.path for each in found], _require_types(own, mark, found, key)
         getters, has_excluded = [it.getter for it in found], any(it.is_excluded for it in found)
+    descending = map(ne, names, fields, strict=True)
+    ordered = map(OrderedField, paths, descending, keeps_none, strict=True)
+    definition = Index(stored_source, tuple(each.shortest for each in ordered), is_unique)
     index = maintained_index(name, own.where, definition, getters, source.of)
     return index._replace(retired=retired_of(own.of), has_excluded=has_excluded)
 
@@ -202,6 +228,7 @@ def maintained_index(
         retired=NEVER,
         types=(*(key_type_at(it, value) for it in paths), key_type_of([key], takes_values=True)),
         items_at=next((at for at, each in enumerate(paths) if each.has_items), None),
+        order=definition.order,
     )
 
 
@@ -239,12 +266,53 @@ def _require_retired_with(own: DeclaredAttribute, needed: str, version: int) -> 
         raise ConfigError(f"{own.where} needs {needed}, which is retired; remove the index")
 
 
-def _require_types(own: DeclaredAttribute, parts: list[str], value: str) -> None:
-    key = parts[0] if len(parts) == 1 else f"tuple[{', '.join(parts)}]"
-    if [_spelling([each]) for each in get_args(bare_type(own.of))] != [key, value]:
+def _declares_none(own: DeclaredAttribute, fields: int, *, is_unique: bool) -> list[bool]:
+    """Return for each indexed field whether the index's key has None at its position, and may hold it."""
+    key = (*get_args(bare_type(own.of)), Any)[0]
+    parts = () if is_unique else get_args(bare_type(unaliased(key)))
+    return [allows_none([*parts[at : at + 1]]) for at in range(fields)]
+
+
+def _require_types(
+    own: DeclaredAttribute, mark: IndexOf, fields: list[IndexedField], key: str
+) -> list[bool]:
+    """Return for each field whether the index holds None, or raise `ConfigError` if its types do not fit.
+
+    `key` is the key type of the source, as text.
+    """
+    is_unique, skips_none = mark._is_unique, mark._skips_none  # pyright: ignore[reportPrivateUsage]
+
+    def arguments(keeps_none: list[bool]) -> list[str]:
+        parts = [
+            _spelling(each.types, without="None") + " | None" * keeps
+            for each, keeps in zip(fields, keeps_none, strict=True)
+        ] + [key] * (not is_unique)
+        return [parts[0] if len(parts) == 1 else f"tuple[{', '.join(parts)}]", key]
+
+    def table(keeps_none: list[bool]) -> str:
+        return f"Table[{', '.join(arguments(keeps_none))}]"
+
+    optional = [each.is_optional for each in fields]
+    declared = _declares_none(own, len(fields), is_unique=is_unique)
+    kept = [*map(and_, optional, declared, strict=True)]
+    if kept != optional and not (is_unique or skips_none):
+        name = next(compress(mark._fields, map(ne, kept, optional, strict=True)))  # pyright: ignore[reportPrivateUsage]
         raise ConfigError(
-            f"{own.where} does not have the types of {own.index}; declare it as Table[{key}, {value}]"
+            f"{own.where} is an index by {name!r}, which may be None. To hold those records, declare it "
+            f"as {table(optional)}. To leave them out, pass skip_none=True to IndexOf, which needs no "
+            "rebuild of an index that has left them out so far"
         )
+    if skips_none and any(kept) and kept == optional:
+        raise ConfigError(
+            f"{own.where} has None in its key, which holds those records, and skip_none=True, which "
+            "leaves them out; remove one of the two"
+        )
+    if [_spelling([each]) for each in get_args(bare_type(own.of))] != arguments(kept):
+        note = ". A unique index leaves out the records with None" * (is_unique and any(optional))
+        raise ConfigError(
+            f"{own.where} does not have the types of {mark}; declare it as {table(kept)}{note}"
+        )
+    return kept
 
 
 def _spelling(types: list[Any], without: str = "") -> str:
@@ -259,4 +327,4 @@ def _spelling(types: list[Any], without: str = "") -> str:
             names.add(f"tuple[{', '.join(items)}]")
         else:
             names.add("None" if cls in (None, NoneType) else getattr(cls, "__name__", repr(cls)))
-    return " | ".join(sorted(names - {without}))
+    return " | ".join(sorted(names - {without}, key=lambda it: (it == "None", it)))

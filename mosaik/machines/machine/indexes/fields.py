@@ -8,9 +8,15 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter, methodcaller
 from types import NoneType
-from typing import Any, Final, NamedTuple, get_args
+from typing import Any, Final, Literal, NamedTuple, get_args
 
-from mosaik.encoding.annotations import bare_type, bound_fields, class_in, union_members
+from mosaik.encoding.annotations import (
+    bare_type,
+    bound_fields,
+    class_in,
+    may_be_absent,
+    union_members,
+)
 from mosaik.encoding.masking import excluded_fields
 from mosaik.encoding.records import NEVER, is_record, uses_enum_values
 from mosaik.encoding.wire_type import validated_class
@@ -33,6 +39,7 @@ class IndexedField(NamedTuple):
 
     Attributes:
         types: The members of the field's type, or of its items' type.
+        is_optional: Whether a step or an item may be None or absent.
         is_excluded: Whether a step has Pydantic's ``exclude=True``.
         retired: The machine version that first removes a step, and the name of that step.
     """
@@ -40,6 +47,7 @@ class IndexedField(NamedTuple):
     path: FieldPath
     getter: Getter
     types: list[Any]
+    is_optional: bool
     is_excluded: bool
     retired: tuple[int, str]
 
@@ -47,12 +55,11 @@ class IndexedField(NamedTuple):
 def find_field(index: str, records: list[Any], name: str) -> IndexedField:
     """Return the field or path `name` of these record classes, or raise `ConfigError` that names `index`."""
     # A key of a TypedDict may itself contain a dot.
-    is_field = any(it.name == name for each in records for it in bound_fields(each))
-    steps = [name] if is_field else name.split(".")
+    steps = [name] if is_field(records, name) else name.split(".")
     stored: list[str] = []
     getters: list[Getter] = []
     types, where, retired = records, "", (NEVER, "")
-    is_excluded = has_enum_values = False
+    is_optional = is_excluded = has_enum_values = False
     for step in steps:
         if stored:
             records = _nested_records(f"{index} is an index by {name!r}, but {where}", types)
@@ -72,6 +79,7 @@ def find_field(index: str, records: list[Any], name: str) -> IndexedField:
         types = _members(each.annotation for each in fields)
         for cls, field in zip(classes, fields, strict=True):
             retired = min(retired, (field.retired, f"{cls.__name__}.{step}"))
+            is_optional |= may_be_absent(cls, field) or allows_none([field.annotation])
             is_excluded |= step in excluded_fields(cls)
             has_enum_values |= uses_enum_values(cls)
     has_items = any(class_in(each) in _WITH_ITEMS for each in types)
@@ -82,7 +90,21 @@ def find_field(index: str, records: list[Any], name: str) -> IndexedField:
             "look like another value. Turn that off, or derive the enum from the class of its values"
         )
     path = FieldPath(tuple(stored), has_items)
-    return IndexedField(path, getter_along(path, getters), types, is_excluded, retired)
+    is_optional |= allows_none(types)
+    return IndexedField(path, getter_along(path, getters), types, is_optional, is_excluded, retired)
+
+
+def is_field(records: list[Any], name: str) -> bool:
+    """Return True if one of these record classes has a field of exactly this name."""
+    return any(it.name == name for each in records for it in bound_fields(each))
+
+
+def allows_none(types: list[Any]) -> bool:
+    """Return True if None is a value of one of these types."""
+    return any(
+        None in get_args(each) if class_in(each) is Literal else each in (None, NoneType)
+        for each in _members(types)
+    )
 
 
 def _is_typed_dict(record: Any) -> bool:

@@ -54,7 +54,7 @@ class PlainIndex:
         if (reading := self._refresh(source := get(self._index.definition.source))) is None:
             return self._read_only(scan(self._index, source))
         if reading.table is None:
-            set_pairs(table := self._read_only(Table()), reading.entries)
+            set_pairs(table := self._read_only(Table()), reading.entries, self._index.order)
             reading.table = table
         return reading.table
 

@@ -23,6 +23,7 @@ from mosaik.machines.machine.views.view import (
     real,
     reflected,
 )
+from mosaik.state_machine.values.key_order import KeyOrder
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import (
     MEMBER,
@@ -162,13 +163,22 @@ class TableView(_MappingView, Table[Any, Any]):
     def _key_type(self) -> KeyType | None:  # type: ignore[override]  # pyright: ignore[reportIncompatibleVariableOverride]
         return self._elements.key_type
 
+    @property
+    def _order(self) -> KeyOrder | None:  # type: ignore[override]  # pyright: ignore[reportIncompatibleVariableOverride]
+        return None if (key_type := self._elements.key_type) is None else key_type.order
+
     def _find(self, key: Any) -> Any:
         """Return the position (sort key) at which `key` is stored, or None.
 
         The key is tried as it is before it is converted to the declared key type. So code can remove a key
         that was stored with an earlier type.
         """
-        sort_key, key_type = ContainerView._find(self, key), self._elements.key_type
+        key_type = self._elements.key_type
+        if key_type is not None and key_type.order is not None:  # An index has only converted keys.
+            self._elements.access.check()
+            position = key_type.order.sort_key(key_type.bound(key))
+            return None if self._elements.rows.get(position) is None else position
+        sort_key = ContainerView._find(self, key)
         if sort_key is not None or key_type is None or key.__class__ in key_type.exact:
             return sort_key
         converted = key_type.bound(key)

@@ -21,7 +21,7 @@ def owner(*lines, head=DATACLASS):
 
 
 def index(key, *fields, unique=False):
-    mark = f"IndexOf('orders', {', '.join(map(repr, fields))}, unique={unique})"
+    mark = f"IndexOf('orders', {', '.join(map(repr, fields))}, unique={unique}, skip_none=True)"
     return attribute(f"by: Annotated[Table[{key}, str], {mark}]")
 
 

@@ -111,8 +111,10 @@ class Plain(Machine, name="licences"):
 
 
 class Indexed(Plain):
-    by_tag: Annotated[Table[tuple[str, int], int], IndexOf("rows", "tags")]
-    by_both: Annotated[Table[tuple[str, str, int], int], IndexOf("rows", "owner.country", "tags")]
+    by_tag: Annotated[Table[tuple[str, int], int], IndexOf("rows", "tags", skip_none=True)]
+    by_both: Annotated[
+        Table[tuple[str, str, int], int], IndexOf("rows", "owner.country", "tags", skip_none=True)
+    ]
     by_seat: Annotated[Table[int, int], IndexOf("rows", "owner.seats", unique=True)]
 
     def compare(self):

@@ -42,8 +42,10 @@ class Row:
 class Rows(Machine, name="rows"):
     rows: Table[int, Row]
     by_code: Annotated[Table[int, int], IndexOf("rows", "code", unique=True)]
-    by_both: Annotated[Table[tuple[Level | int, str, int], int], IndexOf("rows", "level", "tags")]
-    by_time: Annotated[Table[tuple[datetime, int], int], IndexOf("rows", "at")]
+    by_both: Annotated[
+        Table[tuple[Level | int, str, int], int], IndexOf("rows", "level", "tags", skip_none=True)
+    ]
+    by_time: Annotated[Table[tuple[datetime, int], int], IndexOf("rows", "at", skip_none=True)]
     by_pair: Annotated[Table[tuple[tuple[int, int], int], int], IndexOf("rows", "pair")]
     by_seat: Annotated[Table[int, int], IndexOf("rows", "owner.seats", unique=True)]
 

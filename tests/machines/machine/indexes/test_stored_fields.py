@@ -20,7 +20,7 @@ class Job:
 
 class Jobs(Machine, name="jobs"):
     jobs: Table[int, Job]
-    by_queue: Annotated[Table[tuple[str, int], int], IndexOf("jobs", "queue")]
+    by_queue: Annotated[Table[tuple[str, int], int], IndexOf("jobs", "queue", skip_none=True)]
     by_tag: Annotated[Table[tuple[str, int], int], IndexOf("jobs", "tags")]
 
     @command
