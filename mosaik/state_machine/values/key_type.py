@@ -119,6 +119,11 @@ class KeyType:
         is_direct = any(self._convert(it.value, is_bound=False) != it for it in members)
         return is_direct or any(it.is_ambiguous() for each in self._tuples for it in each.items)
 
+    def has_class(self, cls: type) -> bool:
+        """Return True if a key, or an item in its tuples, may be of this class."""
+        items = (it for each in self._tuples for it in each.items)
+        return cls in self.exact or any(it.has_class(cls) for it in items)
+
     def key(self, key: Any) -> Any:
         """Convert a key to the declared type before it is stored, or raise `TypeError`."""
         if key.__class__ is tuple and (*map(type, key),) in self._exact_items:

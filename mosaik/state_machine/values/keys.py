@@ -49,6 +49,12 @@ KINDS.update({first.translate(INVERTED): kind for first, kind in KINDS.items()})
 DATE: Final = KINDS[_DATE]
 #: The kinds that Python cannot compare, although they mean the same.
 TIMES: Final = frozenset(KINDS[each] for each in (_DATE, _NAIVE, _AWARE))
+#: Pairs the first byte of a naive datetime with that of an aware one, both ways and in both directions.
+OTHER_TIME: Final = {
+    one.translate(table): other.translate(table)
+    for one, other in ((_NAIVE, _AWARE), (_AWARE, _NAIVE))
+    for table in (None, INVERTED)
+}
 _DESCENDING_AWARE: Final = INVERTED[_AWARE[0]]
 _ESCAPED: Final = b"\x00\xff"
 _SIMPLE: Final = (type(None), bool, int, float, str, bytes, UUID, date, Digest, PeerId)
