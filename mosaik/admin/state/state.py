@@ -15,7 +15,7 @@ from mosaik.machines.machine.inspection.attributes import Attributes, unknown_at
 from mosaik.machines.machine.inspection.conditions import RowFilter
 from mosaik.machines.machine.inspection.text import key_matcher
 from mosaik.machines.machine.inspection.values import NoValue
-from mosaik.machines.schema.model import Field, FieldPath, Index, Schema, spell
+from mosaik.machines.schema.model import Field, FieldPath, Index, OrderedField, Schema, spell
 from mosaik.machines.schema.renames import renamed_schema
 from mosaik.protocol.operators.row_messages import Condition
 from mosaik.storage.backup.point import Moment
@@ -187,9 +187,10 @@ def _describe_types(schema: Schema) -> dict[str, str]:
 
 def _labelled(schema: Schema, index: Index) -> Index:
     source = schema.attributes.get(index.source, Field())
-    fields: list[FieldPath] = []
-    for path in index.paths:
+    fields: list[OrderedField] = []
+    for field in index.ordered:
+        path = field.path
         steps = zip(path.steps, schema.fields_along(index.source, path), strict=True)
         labels = tuple((found[0].label if found else "") or name for name, found in steps)
-        fields.append(FieldPath(labels, path.has_items))
+        fields.append(field._replace(path=FieldPath(labels, path.has_items)))
     return Index(source.label or index.source, tuple(fields), index.is_unique)

@@ -27,6 +27,7 @@ from mosaik.encoding.records import stored_member_name
 from mosaik.errors import Rejected
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.views.mappings import key_identity
+from mosaik.state_machine.values.key_order import KeyOrder
 from mosaik.state_machine.values.keys import table_sort_key_of
 
 #: The most keys that one text may stand for, and the most characters of a text. They bound the time for
@@ -55,15 +56,15 @@ def keys_printed_as(text: str, enums: Sequence[type[Enum]]) -> list[Any]:
     return keys
 
 
-def sort_keys_of(rows: Collection, keys: Iterable[Any]) -> list[Any]:
-    """Return the positions (sort keys) of the rows that have one of these keys."""
+def sort_keys_of(rows: Collection, keys: Iterable[Any], order: KeyOrder | None = None) -> list[Any]:
+    """Return the positions (sort keys) of the rows that have one of these keys, which may have an `order`."""
     found: set[Any] = set()
     for key in keys if rows.count else ():
         with suppress(TypeError):  # This container cannot hold such a key.
             if rows.is_indexed:
                 found.add(rows.find(key_identity(key)))
             elif type(first := rows.end(0)) is bytes:
-                found.add(table_sort_key_of(key))
+                found.add(table_sort_key_of(key) if order is None else order.sort_key(key))
             elif type(key) is int:  # The key of a deque's item is its position.
                 # The operator counts it from the first item, and so needs that one too.
                 found |= {first, first + key} if 0 <= key < rows.count else set()

@@ -207,6 +207,8 @@ def _subclass(cls: type) -> type:
     }
     if cls is defaultdict:
         body["__missing__"] = _missing
+    if cls is Table:
+        del body["__repr__"]  # `copy_value` would not keep the order of an index.
     return type(cls.__name__, (cls,), body)
 
 
