@@ -94,6 +94,11 @@ class Call(NamedTuple):
         return Addition.NONE if self.tip is None else Addition.ARGUMENT
 
 
+def aisle_of(token: int) -> int | None:
+    """Return a seat's optional field, by which the index is sorted in descending order."""
+    return token % 3 or None
+
+
 class Seat(NamedTuple):
     """A sold seat. It has only its number in code that cannot read it."""
 
@@ -120,7 +125,7 @@ class Contents(NamedTuple):
     waiting: int | None = None
     release: Release = Release()
     receipts: int = 0
-    by_token: tuple[tuple[tuple[int, int], int], ...] = ()
+    by_token: tuple[tuple[tuple[int | None, int, int], int], ...] = ()
 
 
 class Run(NamedTuple):
@@ -465,7 +470,9 @@ def _as_read(state: Contents, defaults: dict[Addition, int], release: Release) -
         for it in state.seats
     )
     waiting = _read(Addition.ATTRIBUTE, state.waiting, defaults, release)
-    by_token = tuple(sorted(((it.token, it.number), it.number) for it in state.seats))
+    keys = [(aisle_of(it.token), it.token, it.number) for it in state.seats]
+    keys.sort(key=lambda it: (it[0] is not None, -(it[0] or 0), it[1:]))
+    by_token = tuple((key, key[2]) for key in keys)
     return state._replace(seats=tuple(seats), waiting=waiting, release=release, by_token=by_token)
 
 

@@ -24,6 +24,7 @@ from tests.simulation.checks.reference_office import (
     Run,
     Seat,
     action_of,
+    aisle_of,
 )
 from tests.simulation.checks.reference_tasks import NO_RECEIPT, is_delivered, is_faulty
 from tests.simulation.checks.release import Addition, Release
@@ -124,6 +125,7 @@ class BoxOffice(Machine, tasks=[deliver]):
     def _sell(self, call: Call, token: int) -> None:
         seat = call.seat
         self.seats.setdefault(seat, self.seat_class()).token = token
+        self.seats[seat].aisle = aisle_of(token)
         self.seats[seat].sales += 1
         self.seats.move_to_end(seat)
         self.recent.append(token)
@@ -207,6 +209,7 @@ def office_of(code: Release) -> type[BoxOffice]:
     @dataclass
     class StoredSeat:
         token: int = 0
+        aisle: int | None = None
         sales: int = field(init=False)
         kind: Kind = Kind.STALLS
         if Addition.FIELD in additions:
@@ -220,7 +223,9 @@ def office_of(code: Release) -> type[BoxOffice]:
         seat_class: ClassVar[Any] = StoredSeat
 
         seats: OrderedDict[int, StoredSeat] = OrderedDict()
-        by_token: Annotated[Table[tuple[int, int], int], IndexOf("seats", "token")]
+        by_token: Annotated[
+            Table[tuple[int | None, int, int], int], IndexOf("seats", "-aisle", "token")
+        ]
         if code.version == 2:
             donations: Annotated[int, Since(2)] = 0  # pyright: ignore[reportRedeclaration]
         elif code.version == 3:
