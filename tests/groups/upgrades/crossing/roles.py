@@ -80,7 +80,9 @@ def _indexed(name: str, *, is_unique: bool) -> Role:
         key, lookup = "T", f"[*filter(None, [self.{name}.get(VALUES[number])])]"
     members = f"""
         {name}_rows: dict[str, Row] = {{}}
-        {name}: Annotated[Table[{key}, str], IndexOf("{name}_rows", "value", unique={is_unique})]
+        {name}: Annotated[
+            Table[{key}, str], IndexOf("{name}_rows", "value", unique={is_unique}, skip_none=True)
+        ]
 
         @command
         def put_{name}(self, tag: str, number: int) -> None:
