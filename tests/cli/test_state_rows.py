@@ -84,6 +84,9 @@ class Users(Machine, name="users"):
     preset: dict[str, int] = {"a": 1}
     notes: list[str] = []
 
+    def on_new_cluster(self, context: object, origin: int) -> None:
+        self.mixed.update(dict.fromkeys(TIMES, 0))  # A command may not be the first to mix them.
+
     @command
     def add(self, first: int, count: int) -> None:
         for at in range(first, first + count):
