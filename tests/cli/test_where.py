@@ -13,10 +13,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from mosaik import ConfigError, Machine, Table, command
-from mosaik.admin.state.state import rows_where
 from mosaik.machines.machine.inspection.text import key_text, value_text
 from mosaik.primitives.ids import Digest
-from mosaik.protocol.operators.row_messages import parse_condition
 from tests.client.settings import OVER_TLS
 
 pytestmark = pytest.mark.real_time
@@ -126,8 +124,7 @@ async def state(members):
 
 
 def find(state, condition, attribute="rows"):
-    rows = rows_where(state, attribute, [parse_condition(condition)])
-    return [key for key, _ in rows]
+    return [key for key, _ in state.find_rows(attribute, condition)]
 
 
 async def test_value_is_found_as_the_table_prints_it_and_as_an_export_writes_it(state, tmp_path):
@@ -198,3 +195,36 @@ async def test_one_text_means_one_value(state):
         '"\'=x"': "'=x",
     }.items():
         assert find(state, f"_value={text}", "texts") == [TEXTS.index(expected)], text
+
+
+async def test_order_is_that_of_the_values_and_never_holds_for_none(state):
+    for condition in (
+        *("level>LOW", "level>=3", "status<closed", "price>10", "seats<0.5", "ratio>1e300"),
+        *("blob<0x01", "wait>0:01:00", "wait>=PT90S", "hour>14:00:00", "path>a", "is_paid>false"),
+        *("since>2026-03-01T15:29:00+01:00", "_key>p", "limit!=5", "extra.fee != null"),
+    ):
+        assert find(state, condition) == ["wanted"], condition
+    for condition in "limit<9", "note<z", "limit<>null", "extra.fee=null", "lines.0.price=null":
+        assert find(state, condition) == ["other"], condition
+
+
+async def test_mistaken_condition_is_refused_even_without_rows(state):
+    for condition, expected in {
+        "stauts=active": "did you mean status",
+        "lines.0.prize>1": "did you mean lines.0.price",
+        "lines.price>1": "no row has the field",
+        "seats.count=1": "has no fields",
+        "status!=activ": "active, closed, suspended",
+        "seats>many": "int such as 12",
+        "seats==1": "int such as 12",
+        "limit>null": "use = or !=",
+        "lines>[]": "use = or !=",
+        "=1": "FIELD=VALUE",
+    }.items():
+        with pytest.raises(ConfigError, match=expected):
+            find(state, condition, "empty")
+    for condition in "since>2026-03-01T14:30:00", "since!=2026-03-01T14:30:00":
+        with pytest.raises(ConfigError, match="with a time zone"):
+            find(state, condition)
+    with pytest.raises(ConfigError, match=r"did you mean extra\.fee"):
+        find(state, "extra.fe!=1")

@@ -1,7 +1,7 @@
 """`State`: the attributes of a `Machine` at one log index."""
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -10,14 +10,16 @@ import msgspec
 
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.admin.state.export.directory import write_directory
+from mosaik.admin.state.found import FoundRows
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.inspection.attributes import Attributes, unknown_attribute
-from mosaik.machines.machine.inspection.conditions import RowFilter
+from mosaik.machines.machine.inspection.attributes import Attributes
+from mosaik.machines.machine.inspection.search import search
 from mosaik.machines.machine.inspection.text import key_matcher
 from mosaik.machines.machine.inspection.values import NoValue
 from mosaik.machines.schema.model import Field, FieldPath, Index, OrderedField, Schema, spell
 from mosaik.machines.schema.renames import renamed_schema
-from mosaik.protocol.operators.row_messages import Condition
+from mosaik.protocol.operators.operations import FindRows
+from mosaik.protocol.operators.row_messages import RowPage, parse_condition
 from mosaik.storage.backup.point import Moment
 
 
@@ -50,7 +52,7 @@ class State:
     """
 
     def __init__(self, attributes: Attributes, moment: Moment, version: int) -> None:
-        self._attributes = attributes
+        self._attributes, self._moment = attributes, moment
         self.index: Final[int] = moment.index
         self.time: Final[datetime] = moment.time
         self.version: Final[int] = version
@@ -68,7 +70,7 @@ class State:
 
         Raises `ConfigError` if the machine has no such attribute.
         """
-        name = self._stored_name(attribute)
+        name = self._attributes.stored_name(attribute)
         if (collection := self._attributes.rows_of(name).collections.get(name)) is not None:
             return collection.count
         return len([*self.rows(attribute)])
@@ -87,7 +89,7 @@ class State:
         Raises:
             ConfigError: The machine has no such attribute, or a key is given and the attribute is one row.
         """
-        name = self._stored_name(attribute)
+        name = self._attributes.stored_name(attribute)
         if (value := self._attributes.whole(name)) is NoValue.ABSENT:
             return self._elements(name, key)
         if key is not ... and value is not NoValue.DEFAULT:
@@ -95,6 +97,24 @@ class State:
                 f"{attribute} is stored as one row; leave out the key to see it whole"
             )
         return iter([(None, value)])
+
+    def find_rows(
+        self, attribute: str, *conditions: str, limit: int | None = None
+    ) -> list[tuple[Any, Any]]:
+        """Return those of an attribute's `rows` that meet all conditions.
+
+        Args:
+            attribute: The attribute's name, or its stored name.
+            conditions: Texts such as "state=running" or "owner.age>=18", as `mosaik state show --where`
+                takes them.
+            limit: The most rows to return, which are the first in the attribute's order.
+
+        Raises:
+            ConfigError: The attribute or a field is unknown, a field is a secret, or a condition is
+                malformed or has a value that does not fit its field.
+        """
+        request = FindRows(attribute, tuple(map(parse_condition, conditions)), limit)
+        return [*search_state(self, request).rows()]
 
     def export(
         self,
@@ -130,12 +150,6 @@ class State:
             self._attributes, Path(directory), attributes, format, progress, raw=raw
         )
 
-    def _stored_name(self, attribute: str) -> str:
-        names = self._attributes.names()
-        if attribute not in (*names, *names.values()):
-            raise unknown_attribute(attribute, names)
-        return names.get(attribute, attribute)
-
     def _elements(self, attribute: str, wanted: Any) -> Iterator[tuple[Any, Any]]:
         decode_key, decode_value = self._attributes.decoders(attribute)
         matches = key_matcher(wanted)
@@ -161,14 +175,15 @@ def indexed_row(state: State, index: str, key: Any) -> tuple[str, Any] | None:
     return next(((source, value) for it, value in state.rows(source, key) if it == key), None)
 
 
-def rows_where(
-    state: State, attribute: str, conditions: Sequence[Condition]
-) -> Iterator[tuple[Any, Any]]:
-    """Yield the rows of an attribute that meet all conditions."""
-    name = state._stored_name(attribute)  # pyright: ignore[reportPrivateUsage]
-    test = RowFilter(state._attributes, name, conditions)  # pyright: ignore[reportPrivateUsage]
-    yield from (row for row in state.rows(attribute) if test.holds(*row))
-    test.require_sense(has_seen_all=True)
+def search_state(
+    state: State, request: FindRows, on_page: Callable[[RowPage], None] = lambda _: None
+) -> FoundRows:
+    """Search a state as a member does. ``on_page`` gets each part of the result."""
+    attributes, pages = state._attributes, list[RowPage]()  # pyright: ignore[reportPrivateUsage]
+    for page in search(attributes, request):
+        pages.append(page)
+        on_page(page)
+    return FoundRows(attributes, request.attribute, pages, state._moment, state.version)  # pyright: ignore[reportPrivateUsage]
 
 
 def _describe_types(schema: Schema) -> dict[str, str]:
@@ -189,8 +204,6 @@ def _labelled(schema: Schema, index: Index) -> Index:
     source = schema.attributes.get(index.source, Field())
     fields: list[OrderedField] = []
     for field in index.ordered:
-        path = field.path
-        steps = zip(path.steps, schema.fields_along(index.source, path), strict=True)
-        labels = tuple((found[0].label if found else "") or name for name, found in steps)
-        fields.append(field._replace(path=FieldPath(labels, path.has_items)))
+        labels = schema.labels_along(index.source, field.path)
+        fields.append(field._replace(path=FieldPath(labels, field.path.has_items)))
     return Index(source.label or index.source, tuple(fields), index.is_unique)

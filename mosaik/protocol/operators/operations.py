@@ -5,13 +5,18 @@ The fields are encoded by position, and the tag identifies the class on the wire
 These are only the messages, which an operator loads without a replica. `handlers` carries them out.
 """
 
-from typing import Annotated, ClassVar, Protocol, TypeVar
+from typing import Annotated, ClassVar, Final, Literal, Protocol, TypeVar
 
 import msgspec
 
+from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
 from mosaik.protocol.identity.credential import CallerName
+from mosaik.protocol.operators.row_messages import Condition
 from mosaik.protocol.reports.tasks import TaskFilter
+
+#: The most conditions of a search. A member tests each on every row.
+MAX_CONDITIONS: Final = 64
 
 T = TypeVar("T")
 _Code = Annotated[str, msgspec.Meta(max_length=64)]
@@ -127,6 +132,35 @@ class ReadRow(_Operation, frozen=True, tag=41):
 
     def __repr__(self) -> str:  # It is logged, and a key may be personal data or a secret.
         return f"ReadRow({self.attribute!r})"
+
+
+class FindRows(_Operation, frozen=True, tag=44):
+    """Send the first rows of a `Machine`'s attribute that meet all conditions, with the rights of `ReadRow`.
+
+    The blocks of the answer hold an `Excerpt` without rows, and then each `RowPage`. Each of these is a pair
+    like the result of `ReadRow`, after its length. A member that has an encryption key searches only if one
+    of ``proofs`` is made with it, because an error, or the size of the answer, tells something of the rows.
+    """
+
+    attribute: str
+    conditions: tuple[Condition, ...] = ()
+    limit: int | None = None
+    send: Literal["rows", "ids", "count"] = "rows"
+    proofs: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=256)] = ()
+
+    is_read: ClassVar[bool] = True
+    needs_quorum: ClassVar[bool] = False
+
+    def __post_init__(self) -> None:
+        if len(self.conditions) > MAX_CONDITIONS:
+            raise ConfigError(f"a search takes at most {MAX_CONDITIONS} conditions; give fewer")
+        if self.limit is not None and not (type(self.limit) is int and 0 <= self.limit < 2**63):
+            raise ConfigError(
+                f"limit is {self.limit!r:.100}; give a number of rows, or None for all"
+            )
+
+    def __repr__(self) -> str:  # It is logged, and a value may be personal data.
+        return f"FindRows({self.attribute!r})"
 
 
 class Correction(_Operation, frozen=True):
@@ -256,6 +290,7 @@ ForCredentials = (
     | GetSchema
     | CheckRows
     | ReadRow
+    | FindRows
     | PreviewCorrection
     | ApplyCorrection
     | PreviewStep

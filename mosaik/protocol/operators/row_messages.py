@@ -10,6 +10,10 @@ from mosaik.primitives.machine_spec import MachineSpec
 
 #: The context with which a member that has an encryption key encrypts the rows, as it does a backup.
 ROWS_CONTEXT: Final = b"rows for an operator"
+#: The context with which an operator encrypts no bytes at all, to prove that it has a key.
+PROOF_CONTEXT: Final = b"an operator has this key"
+#: The bytes of the length that precedes each part of the answer to a search.
+LENGTH_BYTES: Final = 4
 _CONDITION: Final = re.compile(r"([^<>=]*?)(!=|<=|>=|<>|=|<|>)(.*)", re.DOTALL)
 
 
@@ -65,3 +69,17 @@ class Excerpt(msgspec.Struct):
     events: list[str] = []
     hash: int = 0
     backfills: list[str] = []
+
+
+class RowPage(msgspec.Struct, array_like=True):
+    """A part of the result of a search among `total` rows, of which it has `tested` some more.
+
+    `count` of those match. Depending on the request, `rows` has their stored keys and values, or `ids` has
+    what identifies each within its attribute.
+    """
+
+    total: int
+    tested: int = 0
+    count: int = 0
+    rows: list[tuple[Any, Any]] = []
+    ids: list[Any] = []

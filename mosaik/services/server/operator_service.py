@@ -26,6 +26,7 @@ from mosaik.primitives.peer import PeerEntry
 from mosaik.protocol.clients.outcome_codec import OutcomeCodec
 from mosaik.protocol.operators.operations import (
     Correction,
+    FindRows,
     ForCredentials,
     GetStatus,
     ListTasks,
@@ -199,7 +200,10 @@ async def _answer(
             result = [replace(it, error_frames="") for it in cast("list[TaskReport]", result)]
         if protocol < STATES_HEALTH and isinstance(result, GroupReport):
             result = _to_version_8(result)
-        if isasyncgen(result):
+        if isinstance(operation, FindRows):
+            await _send_blocks(link, cast("AsyncGenerator[bytes]", result))
+            result = None
+        elif isasyncgen(result):
             if backups.locked():
                 raise Offline(
                     "this member is busy with other backups; try again, or use another member"

@@ -44,12 +44,13 @@ class KeyOrder(NamedTuple):
         """Return the sort key of a key, or of a bound, which may have fewer fields."""
         fields: Any = key
         if not self.is_tuple:
-            return self._field(0, key)
+            return self.field(0, key)
         if not isinstance(key, tuple):
             return table_sort_key_of(key)
-        return TUPLE + b"".join([self._field(at, it) for at, it in enumerate(fields)]) + END
+        return TUPLE + b"".join([self.field(at, it) for at, it in enumerate(fields)]) + END
 
-    def _field(self, at: int, value: Any) -> bytes:
+    def field(self, at: int, value: Any) -> bytes:
+        """Return the bytes that a value of the field at this position adds to a sort key."""
         if at in self.descending:
             ascending = LAST_NONE if value is None else table_sort_key_of(value)
             return (ascending + END).translate(INVERTED)
@@ -64,7 +65,7 @@ class KeyOrder(NamedTuple):
         for at, field in enumerate(key if self.is_tuple else [key]):
             for within, kind in parts_of(field):
                 yield before + within.translate(INVERTED if at in self.descending else None), kind
-            before += self._field(at, field)
+            before += self.field(at, field)
 
     def ends_in_descending_tuple(self, bound: Any) -> bool:
         """Return True if the last field of a bound is descending, and is a tuple."""

@@ -223,7 +223,7 @@ def maintained_index(
         name=name,
         where=where,
         definition=definition,
-        text=_text_of(definition),
+        text=text_of(definition),
         getters=tuple(getters),
         retired=NEVER,
         types=(*(key_type_at(it, value) for it in paths), key_type_of([key], takes_values=True)),
@@ -232,7 +232,7 @@ def maintained_index(
     )
 
 
-def _text_of(definition: Index) -> str:
+def text_of(definition: Index) -> str:
     """Return an index's definition as text. The text is stored, and a change to it forces a rebuild."""
     # The steps tell a path from a key of a TypedDict that is spelled alike.
     steps = "" if definition.is_plain else f" along {[it.steps for it in definition.paths]}"

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from mosaik.errors import AdditionNotInForce
-from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex, text_of
 from mosaik.machines.machine.indexes.entries import scan
 from mosaik.machines.machine.indexes.stored_fields import StoredFields
 from mosaik.machines.machine.indexes.tracker import Tracker
@@ -31,6 +31,7 @@ from mosaik.machines.machine.sweeps.store import (
 )
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.view import ContainerView, elements_of
+from mosaik.machines.schema.model import Index
 from mosaik.state_machine.values.table import set_key_type
 
 #: Starts the name of the row that holds the definition with which an index was built.
@@ -207,6 +208,11 @@ def set_built_flag(index: DeclaredIndex) -> Change:
 def is_complete(index: DeclaredIndex, rows: Rows) -> bool:
     """Return True if an index is completely built, and was built with its current definition."""
     return rows.heads.get(_BUILT + index.name) == (VALUE, index.text)
+
+
+def is_built(name: str, definition: Index, rows: Rows) -> bool:
+    """Return what `is_complete` does, for an index in a recorded schema."""
+    return rows.heads.get(_BUILT + name) == (VALUE, text_of(definition))
 
 
 def outdated_indexes(indexes: Mapping[str, DeclaredIndex], rows: Rows) -> set[str]:

@@ -5,4 +5,5 @@ A member and the tools that read a backup share this code, so both give the same
 * `values` decodes without the application's classes, and `masks` hides the secrets. `attributes` joins them.
 * `text` converts a value for people, and `plain` for an export.
 * `conditions` tests a row, and `operands` reads the value that a condition compares with.
+* `search` finds the matching rows, among those that `planner` picks by the key or an index.
 """

@@ -20,6 +20,10 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.schema.model import Container, Type
 from mosaik.machines.schema.spec import contents_of
 from mosaik.primitives.machine_spec import MachineSpec
+from mosaik.protocol.operators.row_messages import Excerpt
+
+#: A row's sort key, key and value.
+StoredRow = tuple[Any, Cell, Cell]
 
 
 def unknown_attribute(name: object, known: Iterable[str]) -> ConfigError:
@@ -55,6 +59,13 @@ class Attributes:
         stored = filter(str.isidentifier, {*self._declared, *self.rows.heads})
         return dict(sorted((self.label(name), name) for name in stored))
 
+    def stored_name(self, attribute: str) -> str:
+        """Return the stored name of an attribute, given either of its names, or raise `ConfigError`."""
+        names = self.names()
+        if attribute not in (*names, *names.values()):
+            raise unknown_attribute(attribute, names)
+        return names.get(attribute, attribute)
+
     def rows_of(self, name: str) -> Rows:
         """Return the rows that hold an attribute: the state's rows, or else the rows of its default value."""
         return self.rows if name in self.rows.heads else self._defaults.get(name, self.rows)
@@ -82,12 +93,20 @@ class Attributes:
         stays the same when other elements change. The key of a deque's element is its position.
         """
         collection = self.rows_of(name).collections.get(name)
+        if collection is None or sort_keys is None:
+            return self.elements_among(name, None)
+        named = ((it, *row) for it in sort_keys if (row := collection.get(it)))
+        return self.elements_among(name, named)
+
+    def elements_among(
+        self, name: str, rows: Iterable[StoredRow] | None
+    ) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Yield what `elements` does for some stored rows of an attribute, or with None for all."""
+        collection = self.rows_of(name).collections.get(name)
         if collection is None or not collection.count:
             return
-        if sort_keys is None:
-            rows = (row for columns in collection.scan() for row in zip(*columns, strict=True))
-        else:
-            rows = ((sort_key, *row) for sort_key in sort_keys if (row := collection.get(sort_key)))
+        if rows is None:
+            rows = collection.after(None)
         first = collection.end(0)
         for sort_key, key, value in rows:
             if collection.is_indexed:
@@ -119,3 +138,10 @@ class Attributes:
             raise CodecError(
                 f"a row cannot be read: {error}; use the members' version of mosaik"
             ) from error
+
+
+def attributes_in(excerpt: Excerpt) -> Attributes:
+    """Return the decoder of the rows that a member has sent."""
+    rows = Rows()
+    rows.apply(excerpt.rows)
+    return Attributes(rows, excerpt.spec)

@@ -3,8 +3,8 @@
 A condition sees a row only after its secrets are masked, and is refused for a field that may be one. So no
 result, count or error tells more than the printed rows do.
 
-`=` takes None as a value, and `!=` is its negation. The other operators never match None. A path that leads
-through None gives None, as in an index. A field that a row lacks equals nothing.
+`=` takes None as a value, and `!=` is its negation. The other operators never match None. A field that a row
+lacks, or that lies behind a None, counts as None, as in an index.
 """
 
 from collections.abc import Sequence
@@ -19,7 +19,15 @@ from mosaik.machines.machine.inspection.plain import Plain, entry_types, item_ty
 from mosaik.machines.machine.inspection.text import key_text
 from mosaik.machines.machine.inspection.values import NoValue, Record
 from mosaik.machines.machine.rows.collection import Cell
-from mosaik.machines.schema.model import ANY, Alternative, Container, Reference, Type, tag_of
+from mosaik.machines.schema.model import (
+    ANY,
+    Alternative,
+    ClassKind,
+    Container,
+    Reference,
+    Type,
+    tag_of,
+)
 from mosaik.protocol.operators.row_messages import Condition
 
 #: A path that starts with one of these names the row's key, as in an export, or its whole value.
@@ -71,7 +79,6 @@ class FieldTest:
     Attributes:
         is_of_key: Whether `steps` start at the row's key, and not at its value.
         steps: The names that lead to the field.
-        of: The declared type of the field, which is empty if it is unknown.
     """
 
     def __init__(self, condition: Condition, attributes: Attributes, name: str) -> None:
@@ -84,12 +91,15 @@ class FieldTest:
         self.is_of_key: Final = self._root == [KEY]
         self.steps: Final = rest if self._root else [first, *rest]
         of = key_type if self.is_of_key else of
+        is_certain = True
         for depth in range(len(self.steps) + 1):
             if attributes.masks.union(of).has_secret:
                 raise self._secret()
             if depth < len(self.steps):
+                is_certain &= len(of) == 1 and _is_record(of[0], plain)
                 of = self._field_type(of, depth)
-        self.of: Final = of
+        if condition.text == "null" and of and not is_certain:
+            of = (*of, "None")
         self.operand: Final = Operand(condition.text, plain, of)
         self._orders = ORDERS.get(self.operator)
         self._has_field = self._has_match = False
@@ -105,6 +115,7 @@ class FieldTest:
             self.require_value()
 
     def holds(self, value: Any) -> bool:
+        """Return True if a row's decoded key or value meets the condition."""
         for depth, step in enumerate(self.steps):
             if value is None or isinstance(value, Masked):
                 break
@@ -113,18 +124,21 @@ class FieldTest:
                 self._others = others = self._others or set()
                 if not self._has_field and len(others) < _MAX_NAMES:
                     others.update(self._path_to(depth, it) for it in [*fields][:_MAX_NAMES])
-                return self.operator == "!="
+                value = None
+                break
         else:
             self._has_field = True
         if isinstance(value, Masked):
             raise self._secret()
+        is_match = self.accepts(value)
+        self._has_match |= is_match != (self.operator == "!=")
+        return is_match
+
+    def accepts(self, field: Any) -> bool:
+        """Return True if a value of the field meets the condition."""
         if self._orders:
-            order = self.operand.compare(value)
-            self._has_match |= order is not None
-            return order in self._orders
-        is_equal = self.operand.matches(value)
-        self._has_match |= is_equal
-        return is_equal == (self.operator == "=")
+            return self.operand.compare(field) in self._orders
+        return self.operand.matches(field) == (self.operator == "=")
 
     def require_field(self) -> None:
         if not self._has_field and self._others is not None:
@@ -153,7 +167,7 @@ class FieldTest:
             names = {it for record in plain.records(of) for it in plain.field_types(record)}
             names |= set() if depth or self._root else {KEY} if names else {KEY, _VALUE}
             raise self._unknown({self._path_to(depth, it) for it in names})
-        return tuple(dict.fromkeys([*found, *(it for it in of if it == "None")]))
+        return tuple(dict.fromkeys(found))
 
     def _path_to(self, depth: int, name: str) -> str:
         return ".".join([*self._root, *self.steps[:depth], name])
@@ -164,6 +178,10 @@ class FieldTest:
 
     def _secret(self) -> ConfigError:
         return ConfigError(f"{self._path:.100} is a secret, and is masked; search by another field")
+
+
+def _is_record(of: Alternative, plain: Plain) -> bool:
+    return isinstance(of, Reference) and plain.schema.classes[of.name].kind is ClassKind.RECORD
 
 
 def _type_at(step: str, of: Alternative, plain: Plain) -> Type:

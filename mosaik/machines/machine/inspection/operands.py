@@ -28,6 +28,7 @@ from mosaik.machines.schema.model import (
     Constant,
     Container,
     EnumValue,
+    Reference,
     Type,
     tag_of,
 )
@@ -118,6 +119,27 @@ class Operand:
         if cls is int and self._as(int) is _UNREADABLE and not isinstance(self._json, str):
             return self._as(Decimal)  # A whole number may lie above 2.5.
         return self._as(cls) if cls in _EXAMPLES or cls is str else _UNREADABLE
+
+    def members(self) -> list[EnumMember]:
+        """Return the members of the declared enums that have a number, a text or bytes as their value."""
+        found = (
+            it
+            for of in self._of
+            if tag_of(of)
+            for it in self._members(Reference(tag_of(of))).values()
+        )
+        return [it for it in found if type(it.value) in (bool, int, float, str, bytes)]
+
+    def readings(self) -> list[Any] | None:
+        """Return each scalar with which a value may be compared, or None unless the type has only scalars."""
+        names = [it.of if isinstance(it, Constant) else it for it in self._of]
+        if not names or not all(it in (*_SCALARS, "str", "None") for it in names):
+            return None
+        # A field of text or numbers may hold the member of any enum, which is printed by its name.
+        enums = (self._members(Reference(tag)) for tag in self._plain.schema.classes)
+        named = [it[self._bare].value for it in enums if self._bare in it]
+        found = [*map(self._bound, (*_EXAMPLES, str)), *named]
+        return [it for it in found if it is not _UNREADABLE]
 
     def is_ordered(self) -> bool:
         """Return True unless the declared type rules out that any value has an order against this one."""
