@@ -59,7 +59,7 @@ class IndexOf:
     empty. A list that is None counts as the one item None. A tuple is one value.
 
     An indexed field can have any type that a key of a `Table` can have, such as `datetime` or `Decimal`.
-    A range over the index fails if the field holds both naive and aware times, which cannot be ordered.
+    Naive and aware times cannot be ordered, so a command that mixes them in the index is rejected.
     To index a computed value, such as an address in lower case, store that value in a field.
 
     A loop over an index does not see the changes that its own body makes. Assigning the whole source
