@@ -13,7 +13,7 @@ from mosaik.protocol.operators.row_messages import Edit
 #: Limit: The edits of one correction
 #: Value: {MAX_EDITS_BYTES:size} as JSON, and the time limit of one command
 #: Beyond it: The correction is refused, and no edit is applied.
-#: Remedy: Split it into several corrections.
+#: Remedy: Split it into several corrections, or select the rows with `--where`.
 MAX_EDITS_BYTES: Final = 240 * 1024
 #: Limit: The reason of a correction
 #: Value: One line of {_MAX_REASON} characters

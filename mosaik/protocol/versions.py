@@ -11,7 +11,8 @@ Versions
    set, which 8 cannot decode. The log and the snapshots have nothing else that 8 cannot read.
 10. The spec of a plain `StateMachine` may say that `Table.delete_range` without a bound removes no row; see
     `MachineSpec.guards_ranges`. 9 would remove all rows, and stops at such a spec. A schema may have
-    an index with a descending field, or one that holds None, which 9 cannot decode.
+    an index with a descending field, or one that holds None, which 9 cannot decode. A correction may be one
+    step of a bulk correction, which 9 can apply, but cannot run as the leader.
 
 Negotiation
 -----------
@@ -60,6 +61,8 @@ INDEXES_PATHS: Final = 9
 GUARDS_RANGES: Final = 10
 #: The first version whose schemas can have an index with a descending field, or one that holds None.
 ORDERS_INDEXES: Final = 10
+#: The first version whose leader can run a step of a bulk correction.
+CORRECTS_IN_STEPS: Final = 10
 
 #: The problems that version 8 does not take for ill health. Never add to them.
 BACKGROUND_IN_8: Final = frozenset(

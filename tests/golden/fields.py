@@ -23,6 +23,7 @@ from mosaik.machines.schema.contents import SpecContents
 from mosaik.primitives.entry import InternalCommand
 from mosaik.primitives.pack import Pack
 from mosaik.protocol.operators.row_messages import Excerpt, RowPage
+from mosaik.protocol.operators.step_messages import Step
 from mosaik.protocol.reports.operations import RecordedSchema, TimerReport
 from mosaik.protocol.reports.resources import ResourceReport
 from mosaik.storage.data_dir.manifest import ManifestEntry, MoveRecord
@@ -32,7 +33,7 @@ __all__ = ["list_fields"]
 
 _IN_THE_LOG: Final = (SpecContents, Sweep, Pack, TupleBox, DequeBox)
 _IN_FILES: Final = (ManifestEntry, MoveRecord, RecoveryPlan, SchemaFile)
-_BETWEEN_NODES: Final = (Excerpt, RecordedSchema, ResourceReport, RowPage, TimerReport)
+_BETWEEN_NODES: Final = (Excerpt, RecordedSchema, ResourceReport, RowPage, Step, TimerReport)
 #: A reload may start a member and workers of a later release than their supervisor's.
 _ON_ONE_HOST: Final = (Launch, Notice, Request, Result, _ParentNode)
 _RESERVED_NAME: Final = re.compile(r'^\w+: Final = ("@[^"]*"|"mosaik [a-z ]+ \d+")', re.MULTILINE)

@@ -1,4 +1,4 @@
-"""What an operator and the leader send each other for one step of a bulk correction; see `correction_step`."""
+"""What an operator and the leader send each other for one step of a bulk correction."""
 
 from typing import Final, NamedTuple, Self
 

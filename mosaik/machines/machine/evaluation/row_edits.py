@@ -2,10 +2,21 @@
 
 import re
 from collections import defaultdict, deque
-from collections.abc import Callable, Generator, Iterator, Mapping, MutableMapping, MutableSet
+from collections.abc import (
+    Callable,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+    MutableMapping,
+    MutableSet,
+)
 from contextlib import contextmanager, suppress
-from enum import EnumType
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum, EnumType
 from typing import Any, Final, get_args
+from uuid import UUID
 
 import msgspec
 
@@ -25,22 +36,30 @@ from mosaik.encoding.masking import (
     is_secret_class,
     masked_text,
 )
-from mosaik.encoding.records import construct_record, is_record
+from mosaik.encoding.records import construct_record, is_record, record_constructor
 from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.type_info import cached_by_type
 from mosaik.encoding.wire_type import extended
 from mosaik.errors import ConfigError, MosaikError, Rejected
+from mosaik.machines.machine.cells import is_same_cell
 from mosaik.machines.machine.declarations.constraints import with_enforced_constraints
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
+from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.views.view import ContainerView
 from mosaik.primitives.call_names import NAME_FIELD
 from mosaik.protocol.operators.row_messages import Edit
 from mosaik.state_machine.values.copying import copy_value
-from mosaik.state_machine.values.shapes import EXTRA, FIELDS_SET, shape_of
+from mosaik.state_machine.values.shapes import ATOMS, EXTRA, FIELDS_SET, shape_of
 
 ABSENT: Final[Any] = msgspec.UNSET
 #: The one error of a decoder that is known to quote no value.
 _WRONG_TYPE: Final = re.compile(r"Expected `[\w |]+`, got `\w+`")
+#: Immutable values, which many rows may share.
+_SCALARS: Final = (*ATOMS, Enum, Decimal, UUID, date, time, timedelta)
+_NO_KEYS: Final = "only a dict, a Table or a set has keys; set the whole value"
+
+#: The types of a record's fields, and its constructor.
+_Record = tuple[dict[str, Any], Callable[[dict[str, Any]], Any]]
 
 
 class _Unfit(ValueError):
@@ -48,7 +67,7 @@ class _Unfit(ValueError):
 
 
 @contextmanager
-def refusing(attribute: Attribute, edit: Edit) -> Generator[None]:
+def refusing(attribute: Attribute, key: object, paths: Iterable[str] | None) -> Generator[None]:
     """Turn the error of a decoder or a validator into a `Rejected` that names the row and shows no secret.
 
     Such an error may quote a given or a stored value. If the attribute can hold a secret, only the error's
@@ -59,16 +78,21 @@ def refusing(attribute: Attribute, edit: Edit) -> Generator[None]:
     except Exception as error:  # A validator may raise anything.
         if isinstance(error, MosaikError):
             raise  # It is a limit, a rule of an upgrade, or one of the application's own rejections.
-        key, text = edit.key, masked_text(error) or type(error).__name__
+        text = masked_text(error) or type(error).__name__
         if _WRONG_TYPE.fullmatch(text):
-            text += _naming_fields(attribute.of, [it.partition(".")[0] for it in edit.fields or ()])
+            text += _naming_fields(attribute.of, [it.partition(".")[0] for it in paths or ()])
         elif has_secret(attribute.of) and type(error) is not _Unfit:
             fields = _naming_fields(attribute.of, failed_fields(error))
             text = f"the value was refused with {type(error).__name__}, whose text may quote a secret{fields}"
-        if key is not None and any(has_secret(it) for it in _key_types(attribute.of)):
-            key = MASK
-        where = edit.attribute + ("" if key is None else f"[{key}]")
-        raise Rejected(f"not applied: {where:.200}: {text:.1000}") from None
+        raise row_refusal(attribute, key, text) from None
+
+
+def row_refusal(attribute: Attribute, key: object, text: str) -> Rejected:
+    """Return the error that says why a row cannot be corrected. It masks a key that may be a secret."""
+    if key is not None and any(has_secret(it) for it in _key_types(attribute.of)):
+        key = MASK
+    where = attribute.label + ("" if key is None else f"[{key}]")
+    return Rejected(f"not applied: {where:.200}: {text:.1000}")
 
 
 def _naming_fields(of: Any, names: list[str]) -> str:
@@ -112,11 +136,9 @@ def find_attribute(state: DeclaredState, label: str) -> Attribute:
 
 def read_key(container: Any, of: Any, text: str) -> tuple[Any, Any]:
     """Return the key that `text` names in a mapping or set of the type `of`, and the type of its values."""
-    members = [it for it in map(bare_type, union_members(of)) if it is not type(None)]
-    cls = class_in(members[0])
-    if len(members) > 1 or is_record(cls) or not isinstance(container, MutableMapping | MutableSet):
-        raise _Unfit("only a dict, a Table or a set has keys; set the whole value")
-    key_type, *rest = get_args(members[0]) or (Any, Any)
+    if not isinstance(container, MutableMapping | MutableSet):
+        raise _Unfit(_NO_KEYS)
+    key_type, item_type = entry_types(of)
     key = _read(text, key_type)
     # The string "8" is shown without its quotes, as the number 8 is.
     if {str, Any} & {*map(class_in, union_members(key_type))} and key not in container:
@@ -127,7 +149,16 @@ def read_key(container: Any, of: Any, text: str) -> tuple[Any, Any]:
     ):  # Earlier releases have stored keys of a wrong type.
         if key not in container and (shown := msgspec.json.decode(text)) in container:
             key = shown
-    return key, rest[0] if rest else int  # A `Counter` names only its keys.
+    return key, item_type
+
+
+def entry_types(of: Any) -> tuple[Any, Any]:
+    """Return the types of the keys and of the values in a mapping or set of the type `of`."""
+    members = [it for it in map(bare_type, union_members(of)) if it is not type(None)]
+    if len(members) > 1 or is_record(class_in(members[0])):
+        raise _Unfit(_NO_KEYS)
+    key_type, *rest = get_args(members[0]) or (Any, Any)
+    return key_type, rest[0] if rest else int  # A `Counter` names only its keys.
 
 
 def make_edit(machine: Any, attribute: Attribute, edit: Edit) -> tuple[Any, Any, Any]:
@@ -138,7 +169,9 @@ def make_edit(machine: Any, attribute: Attribute, edit: Edit) -> tuple[Any, Any,
     if edit.key is None:
         if edit.fields is None or isinstance(held, ContainerView):
             raise _Unfit("name the key of one row; the items of a deque cannot be corrected")
-        setattr(machine, attribute.label, new := _edited(held, attribute.of, edit.fields))
+        setattr(
+            machine, attribute.label, new := RowEditor().edited(held, attribute.of, edit.fields)
+        )
         return None, held, new
     key, of = read_key(held, attribute.of, edit.key)
     is_set = issubclass(held.__class__, MutableSet)
@@ -153,68 +186,109 @@ def make_edit(machine: Any, attribute: Attribute, edit: Edit) -> tuple[Any, Any,
     if is_set:
         held.add(new := key)
     else:
-        held[key] = new = _edited(old, of, edit.fields)
+        held[key] = new = RowEditor().edited(old, of, edit.fields)
     return key, old, new
 
 
-def _edited(old: Any, of: Any, fields: Mapping[str, str]) -> Any:
-    """Return a copy of `old` with new values at some paths. All other parts stay exactly as they are."""
-    cls = old.__class__
-    if [*fields] == [""]:
-        if is_secret_class(cls) and not has_secret(of):
-            of = cls  # Where the declared type is `Any`, only the class keeps the new value masked.
-        if (new := _read(fields[""], of)).__class__ is cls and is_record(cls):
-            raise _Unfit(f"a new {cls.__name__} would lose any hidden parts; set its fields")
-        if old is not ABSENT and old and new and not is_record(cls) and _has_hidden_parts(of):
-            raise _Unfit(
-                "new records would lose their hidden parts; set fields, as in items.0.name"
-            )
+class RowEditor:
+    """Gives values new fields. It analyses each type and reads each scalar once, for all rows of a call.
+
+    With `reuses_parts`, a new record shares its other fields with the old one, which must then be dropped.
+    """
+
+    def __init__(self, *, reuses_parts: bool = False) -> None:
+        self._reuses_parts: Final = reuses_parts
+        # Annotations need not be hashable. Each entry holds its annotation, so the `id` is not reused.
+        self._scalars: Final[dict[tuple[str, int], tuple[Any, Any]]] = {}
+        self._records: Final[dict[tuple[Any, ...], tuple[Any, _Record]]] = {}
+
+    def edited(self, old: Any, of: Any, fields: Mapping[str, str]) -> Any:
+        """Return a copy of `old` with new values at some paths. All other parts stay exactly as they are."""
+        cls = old.__class__
+        if [*fields] == [""]:
+            if is_secret_class(cls) and not has_secret(of):
+                of = cls  # Where the declared type is `Any`, only the class keeps the new value masked.
+            if (new := self._read(fields[""], of)).__class__ is cls and is_record(cls):
+                raise _Unfit(f"a new {cls.__name__} would lose any hidden parts; set its fields")
+            if old is not ABSENT and old and new and not is_record(cls) and _has_hidden_parts(of):
+                raise _Unfit(
+                    "new records would lose their hidden parts; set fields, as in items.0.name"
+                )
+            return new
+        if old is ABSENT:
+            raise _Unfit("there is no such row or field; to add it, give its whole value")
+        if "" in fields:
+            raise _Unfit("it is set twice")
+        inner: dict[str, dict[str, str]] = defaultdict(dict)
+        for path, text in fields.items():
+            name, _, rest = path.partition(".")
+            inner[name][rest] = text
+        if cls is list:
+            return self._edited_list(old, of, inner)
+        if not is_record(cls):
+            new = copy_value(old)
+            for name, within in inner.items():
+                key, item_type = read_key(new, of, name)
+                new[key] = self.edited(new.get(key, ABSENT), item_type, within)
+            return new
+        (types, construct), shape = self._analyse(of, cls, inner), shape_of(cls)
+        assert shape is not None
+        given = {it: self.edited(getattr(old, it, ABSENT), types[it], inner[it]) for it in inner}
+        # The constructor only checks. Its validators may also change fields that the operator did not name.
+        current = {it: getattr(old, it) for it in types if hasattr(old, it)}
+        checked = construct(copy_value((getattr(old, EXTRA, None) or {}) | current | given))
+        parts = dict(zip(*shape.split(old if self._reuses_parts else copy_value(old)), strict=True))
+        for name, value in given.items():
+            validated = getattr(checked, name)
+            if "" in inner[name]:
+                parts[name] = validated
+            elif validated == value or repr(validated) == repr(value):
+                parts[name] = value
+            else:
+                raise _Unfit(f"a validator rewrites all of {name}, so set that whole field")
+        if FIELDS_SET in parts:
+            parts[FIELDS_SET] += tuple(stored_names(cls).get(it, it) for it in given)
+        return shape.build(shape.new(), tuple(parts), tuple(parts.values()))
+
+    def _edited_list(
+        self, old: list[Any], of: Any, paths: Mapping[str, Mapping[str, str]]
+    ) -> list[Any]:
+        declared = next((bare_type(it) for it in union_members(of) if class_in(it) is list), list)
+        new: list[Any] = copy_value(old)
+        (item_type,) = get_args(declared) or (Any,)
+        for name, within in paths.items():
+            if not (name.isdecimal() and int(name) < len(old)):
+                raise _Unfit(f"the list has {len(old)} items, which are numbered from 0")
+            new[int(name)] = self.edited(new[int(name)], item_type, within)
         return new
-    if old is ABSENT:
-        raise _Unfit("there is no such row or field; to add it, give its whole value")
-    if "" in fields:
-        raise _Unfit("it is set twice")
-    inner: dict[str, dict[str, str]] = defaultdict(dict)
-    for path, text in fields.items():
-        name, _, rest = path.partition(".")
-        inner[name][rest] = text
-    if cls is list:
-        return _edited_list(old, of, inner)
-    if not is_record(cls):
-        new = copy_value(old)
-        for name, within in inner.items():
-            key, item_type = read_key(new, of, name)
-            new[key] = _edited(new.get(key, ABSENT), item_type, within)
-        return new
-    types, shape = _field_types(of, cls, inner), shape_of(cls)
-    assert shape is not None
-    given = {it: _edited(getattr(old, it, ABSENT), types[it], inner[it]) for it in inner}
-    # The constructor only checks. Its validators may also change fields that the operator did not name.
-    current = {it: getattr(old, it) for it in types if hasattr(old, it)}
-    checked = construct_record(cls, copy_value((getattr(old, EXTRA, None) or {}) | current | given))
-    parts = dict(zip(*shape.split(copy_value(old)), strict=True))
-    for name, value in given.items():
-        validated = getattr(checked, name)
-        if "" in inner[name]:
-            parts[name] = validated
-        elif validated == value or repr(validated) == repr(value):
-            parts[name] = value
-        else:
-            raise _Unfit(f"a validator rewrites all of {name}, so set that whole field")
-    if FIELDS_SET in parts:
-        parts[FIELDS_SET] += tuple(stored_names(cls).get(it, it) for it in given)
-    return shape.build(shape.new(), tuple(parts), tuple(parts.values()))
+
+    def _read(self, text: str, of: Any) -> Any:
+        if known := self._scalars.get((text, id(of))):
+            return known[1]
+        if isinstance(value := _read(text, of), _SCALARS):
+            self._scalars[text, id(of)] = of, value
+        return value
+
+    def _analyse(self, of: Any, cls: Any, names: Mapping[str, Any]) -> _Record:
+        if (key := (id(of), cls, *names)) not in self._records:
+            self._records[key] = of, (_field_types(of, cls, names), record_constructor(cls))
+        return self._records[key][1]
 
 
-def _edited_list(old: list[Any], of: Any, paths: Mapping[str, Mapping[str, str]]) -> list[Any]:
-    declared = next((bare_type(it) for it in union_members(of) if class_in(it) is list), list)
-    new: list[Any] = copy_value(old)
-    (item_type,) = get_args(declared) or (Any,)
-    for name, within in paths.items():
-        if not (name.isdecimal() and int(name) < len(old)):
-            raise _Unfit(f"the list has {len(old)} items, which are numbered from 0")
-        new[int(name)] = _edited(new[int(name)], item_type, within)
-    return new
+def is_same(old: Any, new: Any, paths: Iterable[str], encode: Callable[[Any], Cell]) -> bool:
+    """Return True if an edit at these paths has left each of their values exactly as it is stored.
+
+    Other parts of a record do not count, such as Pydantic's list of the fields that were set.
+    """
+    for path in paths:
+        one, other = old, new
+        for name in path.split(".") if path else ():
+            if not is_record(one.__class__):
+                break
+            one, other = getattr(one, name, ABSENT), getattr(other, name, ABSENT)
+        if not is_same_cell(encode(one), encode(other)):
+            return False
+    return True
 
 
 def _field_types(of: Any, cls: Any, names: Mapping[str, Any]) -> dict[str, Any]:

@@ -6,8 +6,9 @@ schema, holds the rows of the defaults. A default that the spec lacks is `NoValu
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.cells import CellCodec, find_header
@@ -39,7 +40,7 @@ class Attributes:
     """
 
     def __init__(self, rows: Rows, spec: MachineSpec) -> None:
-        self.rows: Final = rows
+        self.rows = rows
         recorded = contents_of(spec)
         self.classes: Final = StandIns(spec)
         self.masks: Final = Masks(recorded)
@@ -53,6 +54,12 @@ class Attributes:
         for name, encoded in recorded.defaults.attributes.items():
             self._defaults[name] = Rows()
             self._defaults[name].apply(decode_effects(encoded).changes)
+
+    def with_rows(self, rows: Rows) -> Self:
+        """Return a decoder of other rows under the same schema, which shares this one's caches."""
+        other = copy(self)
+        other.rows = rows
+        return other
 
     def names(self) -> dict[str, str]:
         """Return a sorted mapping from each attribute's name in the code to the name it is stored under."""
