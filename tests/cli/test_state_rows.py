@@ -219,6 +219,7 @@ async def test_answer_of_a_member_does_not_grow_with_the_state(members: Members)
     assert sizes[0] == sizes[1]
 
 
+@pytest.mark.slow
 async def test_where_selects_rows_and_refuses_a_condition_that_cannot_match(run: Run) -> None:
     async def ages(*conditions: str) -> list[int]:
         text = await run("show", "users", "--json", *(f"--where={it}" for it in conditions))
@@ -231,6 +232,45 @@ async def test_where_selects_rows_and_refuses_a_condition_that_cannot_match(run:
     assert "is a secret" in await run("show", "users", "--where=pin=hunter2", status=1)
     assert "FIELD=VALUE" in await run("show", "users", "--where=age", status=2)
     assert "ATTRIBUTE" in await run("show", "--where=age=1", status=2)
+
+
+@pytest.mark.slow
+async def test_member_searches_and_counts_as_a_backup_does(
+    members: Members, run: Run, backups: list[object], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "mosaik")
+    await members[0].group.execute(Users.fill())
+    searches = {
+        ("users", "--where=email>u0@x", "--count"): "2\n",
+        ("users", "--count", "--json"): '{"count": 3}\n',
+        ("users", "--count", "--limit=0"): "0\n",
+        ("by_email", "--where=_key>u0@x", "--limit=1"): f'KEY   VALUE\nu1@x  "{UUID(int=1)}"\n',
+        ("queue", "--where=_value=c"): 'KEY  VALUE\n1    "c"\n',
+        ("levels", "--where=_key=HIGH"): "KEY   VALUE\nHIGH  null\n",
+        ("preset", "--where=_value<2"): "KEY  VALUE\na    1\n",
+        ("notes", "--where=0=note"): 'KEY   VALUE\n      ["note", "note", "note"]\n',
+    }
+    for words, expected in searches.items():
+        assert await run("show", *words) == expected
+    assert not backups
+    assert "FindRows" in caplog.text
+    assert "u0@x" not in caplog.text
+    for words, expected in searches.items():
+        assert await run("show", *words, "--at", str(members[0].group.committed)) == expected
+
+
+@pytest.mark.slow
+async def test_search_needs_the_rights_and_the_encryption_key_of_a_backup(run: Run) -> None:
+    count = "show", "users", "--count", "--where=age>0"
+    KEY.issue("ops", role="operator").write_file("operator.key")
+    KEY.issue("web", role="write").write_file("write.key")
+    assert await run(*count, key="operator.key") == "2\n"
+    assert await run(*count, key="write.key", status=4)
+    # The error for an unknown entry would name those that the rows have.
+    mistaken = "show", "users", "--where=address.cty=Oslo"
+    assert "address.city" in await run(*mistaken, status=1)
+    for words in count, mistaken:
+        assert "--encryption-key-file" in await run(*words, status=1, decrypts=False)
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines.machine.inspection.attributes import Attributes
 from mosaik.machines.machine.inspection.operands import Operand
 from mosaik.machines.machine.inspection.plain import Plain, entry_types, item_type
+from mosaik.machines.machine.inspection.pruning import Pruner
 from mosaik.machines.machine.inspection.text import key_text
 from mosaik.machines.machine.inspection.values import NoValue, Record
 from mosaik.machines.machine.rows.collection import Cell
@@ -37,6 +38,9 @@ _VALUE: Final = "_value"
 ORDERS: Final = {"<": (-1,), "<=": (-1, 0), ">": (1,), ">=": (0, 1)}
 #: The most field names that are remembered for an error. The keys of dicts count, so there may be many.
 _MAX_NAMES: Final = 100
+#: The most results that a filter caches, and the largest value for which it does so.
+_MAX_CACHED: Final = 4096
+_MAX_CACHED_BYTES: Final = 256
 
 
 class RowFilter:
@@ -49,21 +53,32 @@ class RowFilter:
     def __init__(self, attributes: Attributes, name: str, conditions: Sequence[Condition]) -> None:
         self.tests: Final = [FieldTest(each, attributes, name) for each in conditions]
         self._decode_key, self._decode_value = attributes.decoders(name)
-        self._needs_key = any(each.is_of_key for each in self.tests)
-        self._needs_value = not all(each.is_of_key for each in self.tests)
+        self._of_key: Final = [each for each in self.tests if each.is_of_key]
+        self._of_value: Final = [each for each in self.tests if not each.is_of_key]
+        paths = [each.steps for each in self._of_value]
+        fields = [steps[0] for steps in paths] if all(paths) else []
+        self._pruner: Final = Pruner(attributes, name, fields) if fields else None
+        #: Whether the conditions hold for some encoded values.
+        self._results: Final[dict[bytes, bool]] = {}
 
     def matches(self, key: Cell, value: Cell) -> bool:
         """Return True if a stored row, as `Attributes.elements` yields it, meets all conditions."""
-        return self.holds(
-            self._decode_key(key) if self._needs_key else None,
-            self._decode_value(value) if self._needs_value else None,
-        )
+        has_key = not self._of_key or _all_hold(self._of_key, self._decode_key(key))
+        return (not self._of_value or self._value_matches(value)) and has_key
 
-    def holds(self, key: Any, value: Any) -> bool:
-        """Return True if a decoded and masked row meets all conditions."""
-        # Each test must see every row, for `require_sense`.
-        results = [each.holds(key if each.is_of_key else value) for each in self.tests]
-        return all(results)
+    def matches_whole(self, value: Any) -> bool:
+        """Return True if the decoded and masked value of an attribute that is one row meets them."""
+        return _all_hold(self._of_key, None) & _all_hold(self._of_value, value)
+
+    def _value_matches(self, cell: Cell) -> bool:
+        if type(cell) is not bytes or self._pruner is None:
+            return _all_hold(self._of_value, self._decode_value(cell))
+        cell = self._pruner.prune(cell)
+        if (result := self._results.get(cell)) is None:
+            result = _all_hold(self._of_value, self._decode_value(cell))
+            if len(cell) <= _MAX_CACHED_BYTES and len(self._results) < _MAX_CACHED:
+                self._results[cell] = result
+        return result
 
     def require_sense(self, *, has_seen_all: bool) -> None:
         """Raise `ConfigError` if the tested rows show that a condition is a mistake."""
@@ -119,7 +134,8 @@ class FieldTest:
         for depth, step in enumerate(self.steps):
             if value is None or isinstance(value, Masked):
                 break
-            fields = _fields_of(value)
+            # Spelling out all keys of a dict takes long.
+            fields = value if value.__class__ is dict and step in value else _fields_of(value)
             if (value := fields.get(step, NoValue.ABSENT)) is NoValue.ABSENT:
                 self._others = others = self._others or set()
                 if not self._has_field and len(others) < _MAX_NAMES:
@@ -178,6 +194,11 @@ class FieldTest:
 
     def _secret(self) -> ConfigError:
         return ConfigError(f"{self._path:.100} is a secret, and is masked; search by another field")
+
+
+def _all_hold(tests: list[FieldTest], value: Any) -> bool:
+    results = [each.holds(value) for each in tests]  # Each must see every row, for `require_sense`.
+    return all(results)
 
 
 def _is_record(of: Alternative, plain: Plain) -> bool:

@@ -37,12 +37,12 @@ _Span = tuple[bytes, bytes]
 
 
 class _Plan(NamedTuple):
-    """The spans of a table that hold all candidates. `index` is its name, unless it is the searched one."""
+    """The spans of a table that hold all candidates. It is the searched one, or else an index."""
 
     rows: int
     spans: list[_Span]
     table: Collection
-    index: str = ""
+    index_name: str = ""
 
 
 class Planner:
@@ -67,7 +67,7 @@ class Planner:
             plan = min(self._plans(), key=lambda it: it.rows, default=None)
             if plan is None or plan.rows >= source.count:
                 return None
-            if not plan.index:
+            if not plan.index_name:
                 return _rows_in(source, plan.spans)
             if (sort_keys := self._pointed_to(plan)) is None:
                 return None
@@ -99,7 +99,7 @@ class Planner:
             if any(parts) and (table.count == source.count or _omits_no_match(index, parts)):
                 is_tuple = len(parts) > 1 or not index.is_unique
                 order = index.order or _ASCENDING._replace(is_tuple=is_tuple)
-                yield self._plan(table, order, parts)._replace(index=name)
+                yield self._plan(table, order, parts)._replace(index_name=name)
 
     def _key_plans(self) -> Iterator[_Plan]:
         declared = self._schema.attributes.get(self._name)
@@ -135,7 +135,7 @@ class Planner:
 
     def _pointed_to(self, plan: _Plan) -> Iterable[Any] | None:
         """Return the sort keys to which the planned entries of an index point, or None if one is unclear."""
-        decode = self._attributes.decoders(plan.index)[1]
+        decode = self._attributes.decoders(plan.index_name)[1]
         runs: list[list[Any]] = []
         for entries in batched(_rows_in(plan.table, plan.spans), _SORTED_AT_ONCE, strict=False):
             runs.append(run := [])

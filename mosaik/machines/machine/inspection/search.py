@@ -29,7 +29,7 @@ def search(
     name = attributes.stored_name(request.attribute)
     test = RowFilter(attributes, name, request.conditions)
     if (whole := attributes.whole(name)) is not NoValue.ABSENT:
-        count = int(request.limit != 0 and test.holds(None, whole))
+        count = int(request.limit != 0 and test.matches_whole(whole))
         test.require_sense(has_seen_all=True)
         yield RowPage(1, 1, count, [(None, None)] * count)
         return

@@ -117,6 +117,10 @@ class _StandIn(Shape):
             record.fields[self._labels.get(name, name)] = value
         return record
 
+    def labels(self, names: Names) -> list[str]:
+        """Return the names that some stored fields have in a `Record`."""
+        return [self._labels.get(name, name) for name in names]
+
     def _is_member(self, name: str) -> bool:
         """Return True if a value with the single field ``name`` is an enum member, and not a record.
 
@@ -136,6 +140,11 @@ class StandIns(Classes):
     def attribute_label(self, name: str) -> str:
         """Return an attribute's name in the application's code, given the name it is stored under."""
         return self.schema.attributes.get(name, Field()).label or name
+
+    def fields_in(self, header: bytes) -> list[str]:
+        """Return the name in a `Record` of each part of a stored value. A standard class has none."""
+        layout = self.layout(header)
+        return layout.shape.labels(layout.names) if isinstance(layout.shape, _StandIn) else []
 
     def is_current(self, encoded: bytes) -> bool:
         return True  # Nothing is written back.

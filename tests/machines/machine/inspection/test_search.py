@@ -11,6 +11,7 @@ from pydantic import BaseModel, Field, SecretStr
 from mosaik import ConfigError, IndexOf, Machine, Table, command
 from mosaik.client.operator import search_member
 from mosaik.machines.machine.inspection import search
+from mosaik.machines.machine.rows.store import DELETE, DROP
 from mosaik.protocol.operators.operations import FindRows
 from mosaik.protocol.operators.row_messages import RowPage, parse_condition
 from tests.client.settings import OVER_TLS
@@ -36,6 +37,13 @@ class Login:
     pin: SecretStr
 
 
+@dataclass
+class Route:
+    start: Login | None
+    end: Login | None
+    stops: int
+
+
 class Account(BaseModel):
     login: Login
     token: str = Field(exclude=True)
@@ -48,6 +56,7 @@ class Jobs(Machine, name="jobs"):
     by_due: Annotated[Table[tuple[datetime, int], int], IndexOf("jobs", "due", skip_none=True)]
     accounts: dict[str, Account] = {}
     by_token: Annotated[Table[str, str], IndexOf("accounts", "token", unique=True)]
+    routes: Table[str, Route]
     texts: dict[int, str] = {}
 
     @command
@@ -55,8 +64,12 @@ class Jobs(Machine, name="jobs"):
         for at in range(20):
             due = datetime(2027, 1, at, tzinfo=UTC) if at % 2 else None
             self.jobs[at] = Job(f"q{at % 4}" if at else Queue.MAIL, at, due)
+        pin = SecretStr("hunter2")
+        ann, bob = Login("ann", pin), Login("bob", pin)
+        self.routes["round"] = Route(ann, ann, 1)
+        self.routes["away"] = Route(Login("ann", SecretStr("a")), bob, 2)
+        self.routes["flat"] = Route(None, None, 2)
         for name in "ann", "bob":
-            pin = SecretStr("hunter2")
             self.accounts[name] = Account(login=Login(name, pin), token=name, extra={"pin": pin})
 
     @command
@@ -98,8 +111,29 @@ async def test_search_reads_only_the_rows_that_an_index_or_the_key_allows(
     assert await ids_and_reads(operator, "jobs", *conditions) == (keys, reads)
 
 
+async def test_index_that_is_being_built_is_not_used(operator):
+    state = await operator.state()
+    rows = state._attributes.rows
+    index = rows.collections["by_queue"]
+    rows.apply([(DROP, "@index by_queue"), (DELETE, "by_queue", index.end(-1))])
+    assert [key for key, _ in state.find_rows("jobs", "queue=q3")] == [3, 7, 11, 15, 19]
+
+
 async def test_key_of_a_dict_is_looked_up(operator):
     assert await ids_and_reads(operator, "accounts", "_key=bob") == (["bob"], 1)
+
+
+async def test_field_is_tested_although_it_shares_an_object_or_a_class_with_an_earlier_one(
+    operator,
+):
+    for condition, keys in {
+        "end.name=ann": ["round"],
+        "end.name=bob": ["away"],
+        "end.name=null": ["flat"],
+        "stops=1": ["round"],
+        "stops=2": ["away", "flat"],
+    }.items():
+        assert (await ids_and_reads(operator, "routes", condition))[0] == keys
 
 
 async def test_naive_time_is_refused_beside_an_index_of_aware_ones(operator):
