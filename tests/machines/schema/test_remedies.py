@@ -353,7 +353,7 @@ STORED_CASES: Final = [
                 "tier: Tier = Tier(1)",
                 "level: Tier | None = None",
                 above=TIERS,
-                body=BY_PLAN.replace("Plan", "Tier").replace("plan", "level"),
+                body=BY_PLAN.replace("Plan", "Tier").replace("'plan'", "'level', skip_none=True"),
                 **each("it.level = Tier(it.plan.value)"),
             )
         ],

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from itertools import compress
-from operator import and_, attrgetter, ne
+from operator import attrgetter, ne
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol, get_args, get_origin
 
@@ -46,8 +46,8 @@ class IndexOf:
 
     A minus sign, as in `"-priority"`, sorts a field in descending order. Keys and bounds keep their natural
     values, and ranges follow the index's order. Records with equal fields are sorted by their keys,
-    ascending. ``copy()`` keeps the index's order, but a table that is stored, returned or pickled is
-    sorted as any other. So return ``list(index.range())``.
+    ascending. ``copy()`` keeps the index's order, but a table that is returned, stored, pickled or
+    deep-copied is sorted as any other. So return ``list(index.range())``.
 
     If a field may be None, the declaration must say what happens to those records. With a key such as
     `tuple[date | None, int]`, the index holds them after all others, or before them if the field is
@@ -294,7 +294,7 @@ def _require_types(
 
     optional = [each.is_optional for each in fields]
     declared = _declares_none(own, len(fields), is_unique=is_unique)
-    kept = [*map(and_, optional, declared, strict=True)]
+    kept = [may and does for may, does in zip(optional, declared, strict=True)]
     if kept != optional and not (is_unique or skips_none):
         name = next(compress(mark._fields, map(ne, kept, optional, strict=True)))  # pyright: ignore[reportPrivateUsage]
         raise ConfigError(

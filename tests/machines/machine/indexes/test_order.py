@@ -5,10 +5,14 @@ from copy import deepcopy
 import pytest
 
 from mosaik import Table
+from mosaik.client.operator import fetch_rows
 from mosaik.errors import ConfigError, DuplicateKey, QueryOffline
+from mosaik.machines.machine.rows.store import PUT
 from mosaik.machines.schema.model import FieldPath, Index, OrderedField
+from mosaik.protocol.operators.operations import ReadRow
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.testing import MachineHarness
+from tests.client.settings import OVER_TLS
 from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import attribute, field, release
 from tests.machines.machine.indexes.test_paths import IMPORTS, harness_with, owner
@@ -165,6 +169,18 @@ def test_only_members_of_protocol_10_are_sent_an_order(declared):
     for spec in older, code.declaration_for(8), code.spec_for_clients(own):
         assert b'"index"' not in spec.contents
     assert code.structure_of(older) != code.structure_of(without.declaration)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_operator_finds_one_entry_by_its_printed_key(members):
+    member = await members.add(OVER_TLS)
+    await member.start(machine=release(DUE, DESCENDING))
+    await run(member, FILL)
+    async with member.operator() as operator:
+        for key, expected in ('[null, "b"]', ["b"]), ('[2, "a"]', ["a"]), ('[3, "a"]', []):
+            excerpt = await fetch_rows(operator, ReadRow("by", key))
+            assert [it[-1] for it in excerpt.rows if tuple(it[:2]) == (PUT, "by")] == expected
 
 
 @pytest.mark.slow
