@@ -13,7 +13,6 @@ from mosaik.admin.state.export.directory import write_directory
 from mosaik.admin.state.found import FoundRows
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.inspection.attributes import Attributes
-from mosaik.machines.machine.inspection.search import search
 from mosaik.machines.machine.inspection.text import key_matcher
 from mosaik.machines.machine.inspection.values import NoValue
 from mosaik.machines.schema.model import Field, FieldPath, Index, OrderedField, Schema, spell
@@ -179,6 +178,9 @@ def search_state(
     state: State, request: FindRows, on_page: Callable[[RowPage], None] = lambda _: None
 ) -> FoundRows:
     """Search a state as a member does. ``on_page`` gets each part of the result."""
+    # The planner takes long to import, and a tool that asks a member does not need it.
+    from mosaik.machines.machine.inspection.search import search
+
     attributes, pages = state._attributes, list[RowPage]()  # pyright: ignore[reportPrivateUsage]
     for page in search(attributes, request):
         pages.append(page)

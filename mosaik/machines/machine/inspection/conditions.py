@@ -27,6 +27,7 @@ from mosaik.machines.schema.model import (
     Container,
     Reference,
     Type,
+    Variable,
     tag_of,
 )
 from mosaik.protocol.operators.row_messages import Condition
@@ -111,7 +112,7 @@ class FieldTest:
             if attributes.masks.union(of).has_secret:
                 raise self._secret()
             if depth < len(self.steps):
-                is_certain &= len(of) == 1 and _is_record(of[0], plain)
+                is_certain &= all(_always_has(self.steps[depth], it, plain) for it in of)
                 of = self._field_type(of, depth)
         if condition.text == "null" and of and not is_certain:
             of = (*of, "None")
@@ -201,8 +202,11 @@ def _all_hold(tests: list[FieldTest], value: Any) -> bool:
     return all(results)
 
 
-def _is_record(of: Alternative, plain: Plain) -> bool:
-    return isinstance(of, Reference) and plain.schema.classes[of.name].kind is ClassKind.RECORD
+def _always_has(step: str, of: Alternative, plain: Plain) -> bool:
+    """Return True if every value of the type ``of`` has the field ``step``."""
+    if not isinstance(of, Reference) or plain.schema.classes[of.name].kind is not ClassKind.RECORD:
+        return False
+    return step in plain.field_types(of)
 
 
 def _type_at(step: str, of: Alternative, plain: Plain) -> Type:
@@ -220,7 +224,8 @@ def _type_at(step: str, of: Alternative, plain: Plain) -> Type:
         has_extra = plain.schema.classes[record.name].has_extra
         return plain.field_types(record).get(step, (ANY,) if has_extra else ())
     is_opaque = isinstance(of, Reference) and not plain.schema.classes[of.name].members
-    return (ANY,) if of == ANY or (is_opaque and step == "value") else ()
+    is_any = of == ANY or isinstance(of, Variable)
+    return (ANY,) if is_any or (is_opaque and step == "value") else ()
 
 
 def _fields_of(value: Any) -> dict[str, Any]:

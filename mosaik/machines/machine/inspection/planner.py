@@ -22,7 +22,7 @@ from mosaik.errors import Rejected
 from mosaik.machines.machine.indexes.keeper import is_built
 from mosaik.machines.machine.inspection.attributes import Attributes, StoredRow
 from mosaik.machines.machine.inspection.conditions import ORDERS, FieldTest
-from mosaik.machines.machine.inspection.values import EnumMember, Record
+from mosaik.machines.machine.inspection.values import EnumMember
 from mosaik.machines.machine.replication.row_lookup import keys_printed_as, sort_keys_of
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.schema.model import Container, Index
@@ -154,8 +154,6 @@ class Planner:
             tags = self._attributes.masks.tags.get(decoded.type_name, ())
             is_scalar = any(self._schema.classes[it].scalar for it in tags)
             return decoded.value if is_scalar else _plain_member(decoded.value)
-        if cls is Record:  # Only a named tuple is both a record and a key.
-            return tuple(map(self._as_key, decoded.fields.values()))
         return tuple(map(self._as_key, decoded)) if cls is tuple else decoded
 
 
@@ -203,12 +201,10 @@ def _narrow(tests: list[FieldTest], order: KeyOrder, at: int) -> tuple[list[_Spa
 
 def _readings(test: FieldTest) -> list[Any] | None:
     """Return each value that a condition's text may stand for, or None unless its field is a plain scalar."""
-    if (readings := test.operand.readings()) is not None and test.operator == "=":
-        try:
+    if (readings := test.operand.readings()) is not None:
+        with suppress(Rejected):  # The text is too long.
             return [*readings, *keys_printed_as(test.operand.text, ())]
-        except Rejected:
-            return None
-    return readings
+    return None
 
 
 @lru_cache(maxsize=1024, typed=True)

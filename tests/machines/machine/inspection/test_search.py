@@ -44,6 +44,11 @@ class Route:
     stops: int
 
 
+@dataclass
+class Tour(Route):
+    guide: str
+
+
 class Account(BaseModel):
     login: Login
     token: str = Field(exclude=True)
@@ -57,6 +62,7 @@ class Jobs(Machine, name="jobs"):
     accounts: dict[str, Account] = {}
     by_token: Annotated[Table[str, str], IndexOf("accounts", "token", unique=True)]
     routes: Table[str, Route]
+    best: Tour | None = None
     texts: dict[int, str] = {}
 
     @command
@@ -66,7 +72,7 @@ class Jobs(Machine, name="jobs"):
             self.jobs[at] = Job(f"q{at % 4}" if at else Queue.MAIL, at, due)
         pin = SecretStr("hunter2")
         ann, bob = Login("ann", pin), Login("bob", pin)
-        self.routes["round"] = Route(ann, ann, 1)
+        self.routes["round"] = Tour(ann, ann, 1, "eve")
         self.routes["away"] = Route(Login("ann", SecretStr("a")), bob, 2)
         self.routes["flat"] = Route(None, None, 2)
         for name in "ann", "bob":
@@ -130,6 +136,7 @@ async def test_field_is_tested_although_it_shares_an_object_or_a_class_with_an_e
         "end.name=ann": ["round"],
         "end.name=bob": ["away"],
         "end.name=null": ["flat"],
+        "guide!=null": ["round"],
         "stops=1": ["round"],
         "stops=2": ["away", "flat"],
     }.items():
