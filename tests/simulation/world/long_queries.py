@@ -3,6 +3,7 @@
 import asyncio
 import random
 
+from mosaik._util import gil
 from mosaik.machines.machine.evaluation.queries import MachineQueries
 from mosaik.replica.requests import long_queries
 from mosaik.state_machine.protocol.long_queries import QueryIsLong
@@ -31,5 +32,5 @@ def long_query_patches(context):
     return [
         (MachineQueries, "answer", answer_or_move),
         (long_queries, "start_in_thread", start_in_thread),
-        (long_queries, "_PAUSE", 0),
+        (gil, "_SLICE_PAUSE", 0),
     ]
