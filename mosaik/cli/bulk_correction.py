@@ -1,6 +1,5 @@
 """``mosaik state set --where`` and ``state delete --where``: correct all rows that meet some conditions."""
 
-import json
 from typing import Any
 
 from mosaik._system.signals import interrupted_at_once
@@ -46,7 +45,7 @@ async def correct_where(
                 await bulk.apply(advance)
         except BaseException:  # Ctrl-C too
             if as_json:
-                echo(json.dumps(_fields(bulk)))
+                print_result(_fields(bulk), "", as_json=True)
             doubt = (
                 f" The last step may have corrected up to {bulk.in_doubt:,} more."
                 if bulk.in_doubt

@@ -62,6 +62,8 @@ class Shop(Machine, name="shop"):
             self.seen.append(key)
             if after is not None and (after.priority, key) == (7, 4):
                 raise Rejected("this job is paid for")
+            if after is not None and (after.priority, key) == (6, 5):
+                raise KeyError("mistake")
             if after is not None and after.priority == 8:
                 self.jobs[key + 1].queue = "moved"
 
@@ -69,6 +71,10 @@ class Shop(Machine, name="shop"):
     def add(self, start: int, stop: int, queue: str = "mail", priority: int = 0) -> None:
         self.jobs.update({it: Job(f"job{it}", queue, priority) for it in range(start, stop)})
         self.users["ann"] = User(password=SecretStr("hunter2"))
+
+    @command
+    def add_large(self, key: int) -> None:
+        self.jobs[key] = Job(f"job{key}", "x" * 1_500_000, 1)
 
     @command
     def remove(self, key: int) -> None:
@@ -176,6 +182,7 @@ async def test_second_run_changes_nothing_and_the_history_has_each_change_once(t
     [
         ("priority=10", 6, "jobs[6]: it is too urgent"),
         ("priority=7", 4, "jobs[4]: this job is paid for"),
+        ("priority=6", 5, "on_correction failed for jobs[5]: KeyError"),
     ],
 )
 async def test_refused_row_stops_the_correction_after_all_earlier_rows(
@@ -188,6 +195,15 @@ async def test_refused_row_stops_the_correction_after_all_earlier_rows(
     await tool.group.execute(Shop.remove(done))
     assert await tool.counts(line) == {"matched": 9, "changed": 9 - done, "unchanged": done}
     assert await tool.group.query(Shop.get("seen")) == [it for it in range(10) if it != done]
+
+
+@pytest.mark.slow
+async def test_large_rows_get_steps_of_their_own(tool: Tool) -> None:
+    await tool.group.execute_many([Shop.add_large(key) for key in range(3)])
+    counts = await tool.counts("set jobs --where priority=1 --field priority=2")
+    assert counts == {"matched": 3, "changed": 3}
+    examples = json.loads(tool.out)["examples"]
+    assert [it["key"] for it in examples if it["attribute"] == "jobs"] == [0]
 
 
 @pytest.mark.slow

@@ -65,4 +65,6 @@ async def test_each_row_changes_once_although_the_leader_is_killed_twice(tmp_pat
         ordinary = [*sorted({*touched}), *range(ROWS, ROWS + OTHERS + len(touched))]
         assert await client.query(Jobs.ordinary(), timeout=TIMEOUT) == ordinary
         await cluster.wait_online()
-        await cluster.assert_consistent()
+        for node in cluster:
+            await node.wait_applied(result["index"], timeout=TIMEOUT)
+            assert await node.query(Jobs.progress(), strong=False, timeout=TIMEOUT) == ROWS

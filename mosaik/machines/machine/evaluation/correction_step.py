@@ -15,11 +15,12 @@ import time
 from collections.abc import Generator, MutableMapping, MutableSet
 from contextlib import contextmanager, nullcontext
 from functools import lru_cache
+from operator import length_hint
 from typing import Any, Final
 
 import msgspec
 
-from mosaik.errors import ConfigError, Rejected
+from mosaik.errors import CommandFailed, ConfigError, MosaikError, Rejected
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
 from mosaik.machines.machine.evaluation.row_edits import (
     RowEditor,
@@ -27,6 +28,7 @@ from mosaik.machines.machine.evaluation.row_edits import (
     find_attribute,
     has_secret,
     is_same,
+    name_row,
     refusing,
     row_refusal,
 )
@@ -37,12 +39,14 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.views.view import ContainerView, elements_of
 from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.protocol.operators.step_messages import MAX_STEP_ROWS, Step, StepResult
-from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.protocol.calls import describe_error, text_of
 
 #: The CPU time after which a step begins no further row. Other commands wait for about so long.
 STEP_SECONDS: Final = 0.05
 #: On a busy host, a step also ends once so many times as long has passed.
 _OVERRUN: Final = 3
+#: A step ends before its changed rows exceed about so many bytes, unless it has only one.
+_STEP_BYTES: Final = 1 << 20
 #: A preview ends after so many changed rows.
 _PREVIEWED_ROWS: Final = 3
 
@@ -84,7 +88,8 @@ def run_step(
     def encode(value: Any) -> Any:
         return access.codec.encode(value, step.attribute, access.check)[0]
 
-    visited = changed = unchanged = 0
+    visited = changed = unchanged = size = 0
+    added = sum(map(len, (step.fields or {}).values()))
     started, cpu_started = time.perf_counter(), time.thread_time()
     for row_id in msgspec.msgpack.decode(step.ids)[:MAX_STEP_ROWS]:
         used = max(time.thread_time() - cpu_started, (time.perf_counter() - started) / _OVERRUN)
@@ -98,8 +103,11 @@ def run_step(
             or transaction.get(name) is not held
         ):
             break
+        found = [] if sort_key is None else [*stored.elements(name, [sort_key])]
+        row_size = added + sum(length_hint(value) for _, _, value in found)
+        if changed and size + row_size > _STEP_BYTES:
+            break
         visited += 1
-        found = () if sort_key is None else stored.elements(name, [sort_key])
         if not any(wanted.matches(key, value) for _, key, value in found):
             continue
         key_cell = elements.row(sort_key)[0]
@@ -114,10 +122,10 @@ def run_step(
             continue
         else:
             elements.put(sort_key, key_cell, after)
-        changed += 1
+        changed, size = changed + 1, size + row_size
         if has_hook:
             hiding = refusing(attribute, key, step.fields) if hides_errors else nullcontext()
-            with hiding, _naming(attribute, key):
+            with _naming_failure(attribute, key), hiding, _naming(attribute, key):
                 hook(machine, step.attribute, key, before, after)
     return StepResult(visited, changed, unchanged)
 
@@ -135,3 +143,15 @@ def _naming(attribute: Attribute, key: object) -> Generator[None]:
         yield
     except Rejected as error:
         raise row_refusal(attribute, key, text_of(error)) from None
+
+
+@contextmanager
+def _naming_failure(attribute: Attribute, key: object) -> Generator[None]:
+    """Add the row to an exception of `on_correction`. The leader's log still gets the traceback."""
+    try:
+        yield
+    except MosaikError:
+        raise
+    except Exception as error:
+        text = f"on_correction failed for {name_row(attribute, key)}: {describe_error(error)}"
+        raise CommandFailed(text) from error

@@ -88,11 +88,16 @@ def refusing(attribute: Attribute, key: object, paths: Iterable[str] | None) -> 
 
 
 def row_refusal(attribute: Attribute, key: object, text: str) -> Rejected:
-    """Return the error that says why a row cannot be corrected. It masks a key that may be a secret."""
+    """Return the error that says why a row cannot be corrected."""
+    return Rejected(f"not applied: {name_row(attribute, key)}: {text:.1000}")
+
+
+def name_row(attribute: Attribute, key: object) -> str:
+    """Return a row's name for an error. It masks a key that may be a secret."""
     if key is not None and any(has_secret(it) for it in _key_types(attribute.of)):
         key = MASK
     where = attribute.label + ("" if key is None else f"[{key}]")
-    return Rejected(f"not applied: {where:.200}: {text:.1000}")
+    return where[:200]
 
 
 def _naming_fields(of: Any, names: list[str]) -> str:
