@@ -282,3 +282,36 @@ async def test_step_without_an_answer_is_reported_as_in_doubt(
     monkeypatch.setattr(correction_steps, "send_correction", lose)
     assert await tool.counts(RAISE, 6) == {"matched": 10, "remaining": 10, "in_doubt": 10}
     assert "may have corrected up to 10 more" in tool.err
+
+
+@dataclass
+class Order:
+    lines: list[int]
+    notes: list[str]
+
+    def __post_init__(self) -> None:
+        self.lines.append(0)
+
+
+class Orders(Machine, name="orders"):
+    orders: dict[int, Order] = {}
+
+    @command
+    def add(self, key: int) -> None:
+        self.orders[key] = Order([key], [])
+
+    @query
+    def get(self) -> list[tuple[list[int], list[str]]]:
+        return [(it.lines, it.notes) for it in self.orders.values()]
+
+
+@pytest.mark.slow
+async def test_without_a_hook_other_fields_stay_as_they_are_and_rows_share_no_value(
+    tool: Tool, members: Members, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await members[0].stop()
+    tool = Tool(await members.start(OVER_TLS, machine=Orders), capsys)
+    await tool.group.execute_many([Orders.add(1), Orders.add(2)])
+    line = """set orders --where '_key>0' --field 'notes=["late"]'"""
+    assert await tool.counts(line) == {"matched": 2, "changed": 2}
+    assert await tool.group.query(Orders.get()) == [([1, 0], ["late"]), ([2, 0], ["late"])]
