@@ -15,7 +15,7 @@ from mosaik.testing import MachineHarness
 from tests.client.settings import OVER_TLS
 from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import attribute, field, release
-from tests.machines.machine.indexes.test_paths import IMPORTS, harness_with, owner
+from tests.machines.machine.indexes.shops import IMPORTS, harness_with, owner
 
 DUE = field("due: int | None = None")
 FILL = "self.orders.update(a=Order(1, due=2), b=Order(5), c=Order(5, due=1), d=Order(5))"

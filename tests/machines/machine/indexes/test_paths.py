@@ -7,34 +7,14 @@ import pytest
 from mosaik import ConfigError, DuplicateKey, MosaikError
 from mosaik.replica.apply.kind_choice import kind_of
 from mosaik.state_machine.values import keys
-from mosaik.testing import MachineHarness
 from tests.groups.upgrades.member_calls import lead, read, run
 from tests.groups.upgrades.releases import attribute, field, migration, release, version
-
-IMPORTS = "from enum", "import typing, msgspec, pydantic\nfrom decimal import Decimal\nfrom enum"
-DATACLASS = "@dataclass\nclass Owner"
-
-
-def owner(*lines, head=DATACLASS):
-    body = "".join(f"    {line}\n" for line in lines)
-    return "class Plan(", f"{head}:\n{body}\nclass Plan("
+from tests.machines.machine.indexes.shops import harness_with, owner
 
 
 def index(key, *fields, unique=False):
     mark = f"IndexOf('orders', {', '.join(map(repr, fields))}, unique={unique}, skip_none=True)"
     return attribute(f"by: Annotated[Table[{key}, str], {mark}]")
-
-
-def harness_with(*edits):
-    """Return a harness, and a function that runs a statement in it and returns the index's keys."""
-    shop = release(IMPORTS, *edits)
-    harness = MachineHarness(shop)
-
-    def keys_after(statement):
-        harness.execute(shop.run(statement))
-        return [*harness.machine.by]
-
-    return harness, keys_after
 
 
 @pytest.mark.parametrize(
