@@ -175,7 +175,7 @@ EDITS: Final = {
     ),
     "rename an argument": Case(
         renamed("count", "amount", "int"),
-        "Shop.sell(Item(''), amount=2) == Shop.sell(Item(''), 2)",
+        "(sell := Shop.sell)(Item(''), amount=2) == sell(Item(''), 2)",
         True,
         can_roll_back=True,
     ),
@@ -222,7 +222,7 @@ EDITS: Final = {
         retired("wrap", IF_DATA_FITS), "vars(self.orders[1].item)", {"sku": "bolt"}
     ),
     "remove an unused optional argument": Case(
-        retired("coupon", IF_DATA_FITS), "'coupon' in repr(Shop.sell(Item(''), 1))", False
+        retired("coupon", IF_DATA_FITS), "'coupon' in repr((sell := Shop.sell)(Item(''), 1))", False
     ),
     "remove an index": Case(
         [Step(FREE, [("by_invoice:", "# by_invoice:")], then="del self.orders[2]")],
