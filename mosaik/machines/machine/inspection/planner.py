@@ -210,7 +210,8 @@ def _readings(test: FieldTest) -> list[Any] | None:
 @lru_cache(maxsize=1024, typed=True)
 def _plain_member(value: Any) -> Any:
     """Return a member of an enum that is no text or number itself. Only its value decides its sort key."""
-    return Enum("Plain", [("member", value)])(value)
+    create: Any = Enum
+    return create("Plain", [("member", value)]).member
 
 
 def _without(whole: _Span, dropped: Iterable[_Span]) -> list[_Span]:
