@@ -80,6 +80,7 @@ def find_field(index: str, records: list[Any], name: str) -> IndexedField:
         for cls, field in zip(classes, fields, strict=True):
             retired = min(retired, (field.retired, f"{cls.__name__}.{step}"))
             is_optional |= may_be_absent(cls, field) or allows_none([field.annotation])
+            is_optional |= field.default is None  # A field accepts its default, whatever its type.
             is_excluded |= step in excluded_fields(cls)
             has_enum_values |= uses_enum_values(cls)
     has_items = any(class_in(each) in _WITH_ITEMS for each in types)

@@ -46,6 +46,17 @@ def test_order_of_the_keys(declared, expected):
     assert keys_after(FILL) == expected
 
 
+def test_field_whose_default_is_none_is_optional_whatever_its_type():
+    sloppy = field("due: int = None")
+    with pytest.raises(ConfigError, match="may be None"):
+        harness_with(sloppy, index("tuple[int, str]", "'due'"))
+    assert harness_with(sloppy, SKIPPING)[1](FILL) == [(1, "c"), (2, "a")]
+    harness, keys_after = harness_with(sloppy, DESCENDING)
+    assert keys_after(FILL) == [(None, "b"), (None, "d"), (2, "a"), (1, "c")]
+    assert [*harness.machine.by.range(prefix=(None,))] == [((None, "b"), "b"), ((None, "d"), "d")]
+    assert harness.machine.by.count(start=(99,)) == 2
+
+
 def test_each_optional_field_has_its_own_rule():
     declared = index("tuple[str, int | None, str]", "'runner', 'due', skip_none=True")
     _, keys_after = harness_with(DUE, field("runner: str | None = None"), declared)
