@@ -116,6 +116,12 @@ class FieldTest:
                 of = self._field_type(of, depth)
         if condition.text == "null" and of and not is_certain:
             of = (*of, "None")
+        is_optional_text = "str" in of and ("None" in of or not is_certain)
+        if condition.text in ("None", "NULL") and (is_optional_text or ANY in of):
+            raise ConfigError(
+                f"{condition.text} is ambiguous for {self._path:.100}; write null for no value, or "
+                f'"{condition.text}" with its double quotes for that text'
+            )
         self.operand: Final = Operand(condition.text, plain, of)
         self._orders = ORDERS.get(self.operator)
         self._has_field = self._has_match = False

@@ -9,7 +9,7 @@ import re
 from ast import literal_eval
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import cache
 from types import NoneType
@@ -96,15 +96,22 @@ class Operand:
 
         The members of an enum are ordered by their values, as in an index.
         """
-        value = self._plain.scalar(value)
-        cls = value.__class__
-        if cls is datetime or cls is time:
-            self._zones.add(value.tzinfo is not None)
-        bound = self._named if self._is_member_name else self._bound(cls)
+        value = self._comparable(value)
+        bound = self._named if self._is_member_name else self._bound(value.__class__)
         try:
             return -1 if value < bound else 1 if value > bound else 0 if value == bound else None
         except TypeError, ArithmeticError:  # It is None, a NaN, or of another kind.
             return None
+
+    def _comparable(self, value: Any) -> Any:
+        """Return the scalar for which a decoded value stands, and note whether a time has a zone."""
+        value = self._plain.scalar(value)
+        if (cls := value.__class__) is datetime or cls is time:
+            self._zones.add(value.tzinfo is not None)
+        if cls is datetime and value.tzinfo is not None and type(value.tzinfo) is not timezone:
+            # In an hour that the clocks repeat or skip, a time equals none of another zone (PEP 495).
+            return value.replace(tzinfo=timezone(value.utcoffset()))
+        return value
 
     def _convert_bound(self, cls: type) -> Any:
         """Return the text as a value that orders against those of the class ``cls``, or `_UNREADABLE`."""
@@ -176,10 +183,8 @@ class Operand:
         return is_alike and bool(printed == self._json)
 
     def _equals(self, value: Any) -> bool:
-        value = self._plain.scalar(value)
+        value = self._comparable(value)
         cls = value.__class__
-        if cls is datetime or cls is time:
-            self._zones.add(value.tzinfo is not None)
         if cls in _EXAMPLES or cls is str or cls is NoneType:
             wanted = self._as(cls)
             if cls in (float, Decimal) and "nan" in f"{value}{wanted!s}".lower():

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Annotated, Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from pydantic import BaseModel, Field, SecretStr
@@ -79,6 +80,12 @@ class Jobs(Machine, name="jobs"):
             self.accounts[name] = Account(login=Login(name, pin), token=name, extra={"pin": pin})
 
     @command
+    def add_repeated_hour(self) -> None:
+        for fold in 0, 1:
+            due = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"), fold=fold)
+            self.jobs[100 + fold] = Job("late", 0, due)
+
+    @command
     def write(self, key: int, length: int) -> None:
         self.texts[key] = "x" * length
 
@@ -141,6 +148,20 @@ async def test_field_is_tested_although_it_shares_an_object_or_a_class_with_an_e
         "stops=2": ["away", "flat"],
     }.items():
         assert (await ids_and_reads(operator, "routes", condition))[0] == keys
+
+
+async def test_time_in_a_repeated_hour_is_compared_as_its_instant(members, operator):
+    await next(iter(members)).group.execute(Jobs.add_repeated_hour())
+    for sign, keys in {"=": [100], "!=": [101], "<=": [100], ">=": [100, 101], ">": [101]}.items():
+        conditions = "_key>=100", f"due{sign}2026-10-25T00:30:00Z"
+        assert (await ids_and_reads(operator, "jobs", *conditions))[0] == keys
+
+
+async def test_pythons_none_is_refused_where_it_could_be_a_text(operator):
+    with pytest.raises(ConfigError, match='write null for no value, or "None"'):
+        await operator.count_rows("routes", "end.name!=None")
+    assert await operator.count_rows("routes", 'end.name!="None"') == 3
+    assert await operator.count_rows("jobs", "queue=None") == 0
 
 
 async def test_naive_time_is_refused_beside_an_index_of_aware_ones(operator):
