@@ -12,8 +12,8 @@ pytestmark = [pytest.mark.slow, needs_linux("loopback addresses")]
 
 def repeat_first_answer():
     answer, first = _ForkedRows.answer, {}
-    _ForkedRows.answer = lambda fork, query, is_remote, check: first.setdefault(
-        is_remote, answer(fork, query, is_remote, check)
+    _ForkedRows.answer = lambda fork, query, is_remote, *rest: first.setdefault(
+        is_remote, answer(fork, query, is_remote, *rest)
     )
 
 
@@ -34,4 +34,5 @@ async def test_long_queries_read_one_recent_state_under_faults(tmp_path):
 async def test_long_queries_fails_its_check_if_a_query_reads_an_earlier_state(tmp_path):
     with pytest.raises((AssertionError, ExceptionGroup)) as caught:
         await run(tmp_path, Stale(), faults=3)
-    assert "were acknowledged" in repr(caught.value)
+    # A short run may end before any caller has scanned twice. The final check then finds the old answer.
+    assert "were acknowledged" in repr(caught.value) or "moves made" in repr(caught.value)
