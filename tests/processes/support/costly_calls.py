@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import BaseModel, Field
 
-from mosaik import Machine, command, query
+from mosaik import Local, Machine, command, query
 
 
 class Line(BaseModel):
@@ -31,6 +31,7 @@ Address = Annotated[str, Field(pattern=r"\w+@")]
 class Shop(Machine, name="shop"):
     writes: int = 0
     stock: dict[int, int] = {0: 0}
+    tries: Local[int] = 0
 
     @command
     def write(self) -> int:
@@ -47,6 +48,7 @@ class Shop(Machine, name="shop"):
 
     @query
     def endless(self) -> int:
+        self.tries += 1  # This keeps the query on the event loop, where its time is limited.
         while True:
             sum(self.stock.values())
 
