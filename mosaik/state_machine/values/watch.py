@@ -18,7 +18,7 @@ number means that other code holds the object, and may yet change it.
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from gc import get_referents
-from itertools import chain, islice, repeat
+from itertools import islice, repeat
 from operator import attrgetter, gt, is_
 from sys import getrefcount
 from types import FunctionType
@@ -75,6 +75,13 @@ def _pieces(items: list[Any], check: Callable[[], None]) -> Iterable[list[Any]]:
             yield items[start : start + _UNCHECKED_OBJECTS]
 
     return (items,) if len(items) <= _UNCHECKED_OBJECTS else split()
+
+
+def _keys_of(dicts: list[Any]) -> list[Any]:
+    keys: list[Any] = []
+    for each in dicts:
+        keys += each  # This is twice as fast as `chain`, which makes an iterator for each dict.
+    return keys
 
 
 class Watch:
@@ -159,7 +166,7 @@ class Watch:
             self._lengths += map(len, objects)
             if cls in _DICTS:
                 self._dicts += objects
-                self._keys += chain.from_iterable(objects)
+                self._keys += _keys_of(objects)
         elif not issubclass(cls, tuple) and not (
             shape.shows_referents() and len(parts) >= shape.count_referents() * len(objects)
         ):
@@ -186,7 +193,7 @@ class Watch:
                 return False
         count = 0
         for dicts in _pieces(self._dicts, check):
-            keys = [*chain.from_iterable(dicts)]
+            keys = _keys_of(dicts)
             if keys != (
                 self._keys if dicts is self._dicts else self._keys[count : count + len(keys)]
             ):
