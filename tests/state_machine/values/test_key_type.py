@@ -276,7 +276,7 @@ def test_misfit_in_an_indexed_field_fails_also_under_a_leader_that_lacks_the_ind
 def built_without_conversion(cents: str) -> Any:
     with pytest.MonkeyPatch.context() as patch:
         skips(DeclaredTypes.require).plant(patch)
-        patch.setattr(declaration, "_text_of", str)
+        patch.setattr(declaration, "text_of", str)
         patch.setattr(KeyType, "key", unconverted)
         harness: Any = MachineHarness(earlier := release(BY_CENTS))
         harness.execute(earlier.run(f"self.orders['a'] = Order({cents})"))
