@@ -26,6 +26,7 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, PackEffec
 from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.primitives import pack
 from mosaik.primitives.testimony import Testimony
+from mosaik.protocol.operators.row_messages import RowPage
 from mosaik.protocol.reports.group import GroupReport, SnapshotReport
 from mosaik.protocol.reports.purge import PurgeReport
 from mosaik.protocol.reports.tasks import TaskReport
@@ -84,6 +85,7 @@ def codecs() -> dict[str, Codec[Any]]:
     found["operator.status"] = Codec(GroupReport)
     found["operator.snapshot"] = Codec(SnapshotReport)
     found["operator.purge"] = Codec(PurgeReport)
+    found["operator.page of rows"] = Codec(RowPage)
     found["operator.task"] = Codec(TaskReport)
     for module in (queue, table, vector):
         for name, value in vars(module).items():
