@@ -78,7 +78,9 @@ def test_no_rejection_that_mosaik_raises_shows_its_message() -> None:
         "machines/machine/evaluation/runner.py",
         "machines/machine/returned/codec.py",
         # These answer only an `Operator`, and never the application's commands or queries.
+        "machines/machine/evaluation/correction_step.py",
         "machines/machine/evaluation/corrections.py",
+        "machines/machine/evaluation/row_edits.py",
         "machines/machine/replication/row_lookup.py",
         "services/operations/rows.py",
     }
