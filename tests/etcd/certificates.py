@@ -31,7 +31,9 @@ class Authority:
         )
         self.file = self.issue(name, days)
 
-    def issue(self, name: str, days: float = 1, *, is_authority: bool = True) -> str:
+    def issue(
+        self, name: str, days: float = 1, *, is_authority: bool = True, host: str = "localhost"
+    ) -> str:
         is_own = name == self._name
         key, now = (
             self._key if is_own else ec.generate_private_key(ec.SECP256R1()),
@@ -49,7 +51,7 @@ class Authority:
             .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
             .add_extension(
                 x509.SubjectAlternativeName(
-                    [x509.IPAddress(ip_address("127.0.0.1")), x509.DNSName("localhost")]
+                    [x509.IPAddress(ip_address("127.0.0.1")), x509.DNSName(host)]
                 ),
                 False,
             )

@@ -211,7 +211,7 @@ def test_engine_store_times_out_on_a_stopped_server(private: PrivateServer) -> N
 def test_store_opens_through_socket_and_mutual_tls(private: PrivateServer) -> None:
     directory = private.directory
     authority, stranger = Authority(directory), Authority(directory, "stranger")
-    own, client = authority.issue("server"), authority.issue("mosaik")
+    own, client = authority.issue("server", host="db.example"), authority.issue("mosaik")
     for key in own, client:
         Path(key).chmod(0o600)
     if private.user:

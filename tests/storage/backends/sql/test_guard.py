@@ -151,7 +151,7 @@ config.set_main_option("script_location", "mosaik:migrations")
 config.set_main_option("sqlalchemy.url", sys.argv[1].replace("%", "%%"))
 command.upgrade(config, "head")
 command.check(config)
-engine = open_storage(sys.argv[1] + "&store=a", peer=bytes.fromhex(sys.argv[2])).shared._engine
+engine = open_storage(sys.argv[1] + "&store=a", peer=bytes.fromhex(sys.argv[2])).shared.access.engine
 for segment in b"written", b"replaced":
     engine.commit([Change(log=bytes(32), segments=[(1, segment)], meta=segment)])
 engine.commit([Change(log=log, drop=True, meta=b"") for log in engine.logs()])
