@@ -35,6 +35,8 @@ class _Cooperation:
 
     def __init__(self) -> None:
         self._lock: Final = ForkSafeLock(native_rlock)
+        #: It is never freed. Each time that happens, Python instruments all functions of the process again,
+        #: and after 2**24 times it raises `OverflowError`.
         self._tool: int | None = None
         #: For each watched thread, whether it has called one of the functions.
         self._threads: Final[dict[int, bool]] = {}
@@ -44,32 +46,30 @@ class _Cooperation:
         """Yield a function that tells whether this thread may have worked with others within the block."""
         thread = get_ident()
         with self._lock:
-            if self._tool is None:
-                self._start()
+            self._tool = self._tool or self._take_tool_id()
+            self._monitor(sys.monitoring.events.PY_START)
             self._threads[thread] = self._tool is None  # Without monitoring, assume that it has.
         try:
             yield lambda: self._threads[thread]
         finally:
             with self._lock:
                 del self._threads[thread]
-                if not self._threads and self._tool is not None:
-                    self._monitor(self._tool, sys.monitoring.events.NO_EVENTS)
-                    sys.monitoring.free_tool_id(self._tool)
-                    self._tool = None
+                if not self._threads:
+                    self._monitor(sys.monitoring.events.NO_EVENTS)
 
-    def _start(self) -> None:
+    def _take_tool_id(self) -> int | None:
         for tool in _TOOL_IDS:
             with suppress(ValueError):  # Another tool has that id.
                 sys.monitoring.use_tool_id(tool, "mosaik")
-                self._tool = tool
                 sys.monitoring.register_callback(tool, sys.monitoring.events.PY_START, self._note)
-                self._monitor(tool, sys.monitoring.events.PY_START)
-                return
+                return tool
+        return None
 
-    def _monitor(self, tool: int, events: int) -> None:
+    def _monitor(self, events: int) -> None:
         for function in _FUNCTIONS:
-            if hasattr(function, "__code__"):  # gevent replaces some with compiled ones.
-                sys.monitoring.set_local_events(tool, function.__code__, events)
+            # gevent replaces some with compiled ones.
+            if self._tool is not None and hasattr(function, "__code__"):
+                sys.monitoring.set_local_events(self._tool, function.__code__, events)
 
     def _note(self, *_: object) -> None:
         if (thread := get_ident()) in self._threads:

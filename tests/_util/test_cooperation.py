@@ -48,14 +48,22 @@ def test_a_running_pool_counts_only_for_the_thread_that_uses_it() -> None:
             used.set()
             assert has_used_threads()
         assert not other.result()
-    assert "mosaik" not in map(sys.monitoring.get_tool, range(6))
+
+
+def test_monitoring_ends_with_the_last_block_but_the_tool_id_is_kept() -> None:
+    for _ in range(2):
+        with cooperation.watched():
+            (tool,) = (it for it in range(6) if sys.monitoring.get_tool(it) == "mosaik")
+            assert sys.monitoring.get_local_events(tool, Thread.start.__code__)
+        assert not sys.monitoring.get_local_events(tool, Thread.start.__code__)
+        assert sys.monitoring.get_tool(tool) == "mosaik"
 
 
 def test_without_a_free_tool_id_every_thread_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_TOOL_IDS", (4,))
-    sys.monitoring.use_tool_id(4, "another tool")
+    monkeypatch.setattr(module, "_TOOL_IDS", (3,))
+    sys.monitoring.use_tool_id(3, "another tool")
     try:
-        with cooperation.watched() as has_used_threads:
+        with type(cooperation)().watched() as has_used_threads:
             assert has_used_threads()
     finally:
-        sys.monitoring.free_tool_id(4)
+        sys.monitoring.free_tool_id(3)
