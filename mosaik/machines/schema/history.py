@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from mosaik.encoding.stable_text import respelled
 from mosaik.machines.schema.conversions import converts_returned
 from mosaik.machines.schema.model import ClassKind, Role, Schema
 from mosaik.machines.schema.node import Node
@@ -37,6 +38,10 @@ class History(Node, frozen=True):
     retired_fields: dict[str, list[str]] = {}
     deleted_arguments: DeletedParts = {}
     has_converted: bool = False
+
+    def __post_init__(self) -> None:
+        for values in self.removed_members.values():
+            values.update({name: respelled(each) for name, each in values.items()})
 
     def after(self, old: Schema, new: Schema) -> History:
         """Return this history plus what `new` removes from `old`. Apply any renames to `old` first."""

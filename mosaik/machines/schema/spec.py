@@ -13,11 +13,19 @@ from mosaik.errors import CodecError
 from mosaik.machines.schema.calls.labels import limits_of
 from mosaik.machines.schema.calls.tree import Trees
 from mosaik.machines.schema.contents import EncodedDefaults, SpecContents
+from mosaik.machines.schema.flags import with_masked_flags
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_spec import MachineSpec
 
 _encode: Final = msgspec.json.Encoder(order="deterministic").encode
-_decode: Final = lru_cache(maxsize=16)(msgspec.json.Decoder(SpecContents).decode)
+_decode: Final = msgspec.json.Decoder(SpecContents).decode
+
+
+@lru_cache(maxsize=16)
+def _read(document: bytes) -> SpecContents:
+    contents = _decode(document)
+    schema, marked = (it and with_masked_flags(it) for it in (contents.schema, contents.marked))
+    return replace(contents, schema=schema, marked=marked)
 
 
 def contents_of(spec: MachineSpec) -> SpecContents:
@@ -25,7 +33,7 @@ def contents_of(spec: MachineSpec) -> SpecContents:
 
     The result is cached, and is empty for a plain `StateMachine`.
     """
-    return _decode(spec.contents or b"{}")
+    return _read(spec.contents or b"{}")
 
 
 def with_contents(spec: MachineSpec, contents: SpecContents) -> MachineSpec:
@@ -35,10 +43,10 @@ def with_contents(spec: MachineSpec, contents: SpecContents) -> MachineSpec:
 
 def with_defaults(spec: MachineSpec, defaults: EncodedDefaults) -> MachineSpec:
     """Return a copy of a spec that records these default values for attributes, fields and arguments."""
-    contents = contents_of(spec)
-    if contents.defaults == defaults:
+    if contents_of(spec).defaults == defaults:
         return spec
-    return with_contents(spec, replace(contents, defaults=defaults))
+    # The flags stay as they were written, because a member with mosaik 0.17 does not mask them.
+    return with_contents(spec, replace(_decode(spec.contents or b"{}"), defaults=defaults))
 
 
 @lru_cache(maxsize=16)
