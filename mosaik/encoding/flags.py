@@ -28,3 +28,34 @@ def masked_in(cls: Any, value: Any) -> Any:
 def stable_value(member: Enum) -> Any:
     """Return the value of an enum's member, which is the same on every version of Python."""
     return masked_in(type(member), member.value)
+
+
+def other_value(member: Flag) -> int:
+    """Return the value that a flag has on the other version of Python, if it was declared as negative."""
+    value: int = member.value
+    return stable_value(member) if value < 0 else value | ~masked_in(type(member), -1)
+
+
+def negative_members(cls: Any) -> dict[int, Flag]:
+    """Return the members of an enum that are negative flags, by their masked values. On 3.15 none is."""
+    members: Iterable[Any] = cls.__members__.values()
+    return {stable_value(it): it for it in members if stable_value(it) is not it.value}
+
+
+def member_of(cls: Any, value: int) -> Any:
+    """Return the one instance of a flag for a value, whether that is negative or masked.
+
+    It is the first member with that masked value, as on Python 3.15.
+    """
+    value = masked_in(cls, value)
+    found = next((it for it in cls.__members__.values() if stable_value(it) == value), None)
+    return cls(value) if found is None else found
+
+
+def accept_masked_values(cls: Any) -> None:
+    """Let a flag return its negative members for their masked values, if it would refuse those values."""
+    for value, member in negative_members(cls).items():
+        try:
+            cls(value)
+        except ValueError:
+            member._add_value_alias_(value)  # pyright: ignore[reportPrivateUsage]  # It is documented.

@@ -27,6 +27,7 @@ from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD
 from mosaik.machines.schema.calls.tree import Layout, Pairs, Part, RecordNode, Tree, Trees
 from mosaik.machines.schema.conversions import converted_positions, convertible, is_dict, is_table
 from mosaik.machines.schema.equality import equality_changes, item_classes, key_classes
+from mosaik.machines.schema.flags import pinned_flags, with_masked_flags
 from mosaik.machines.schema.history import History
 from mosaik.machines.schema.model import (
     NAMED,
@@ -83,6 +84,7 @@ class Kind(Enum):
     MEMBER_REPLACED = auto()
     ENUM_REPLACED = auto()
     VALUE_CHANGED = auto()
+    FLAG_PINNED = auto()
     VALUE_RESERVED = auto()
     TAG_RESERVED = auto()
     FIELD_RESERVED = auto()
@@ -146,6 +148,8 @@ def compare(machine: str, old: Schema, new: Schema, history: History, version: i
         for tag, to in renames.items()
     ]
     old, history = renamed_schema(old, renames), renamed_history(history, renames)
+    pinned = pinned_flags(old) & pinned_flags(new)
+    old, new = with_masked_flags(old, pinned), with_masked_flags(new, pinned)
     return [*changes, *_Comparison(machine, old, new, history, version).changes()]
 
 
@@ -428,7 +432,10 @@ class _Comparison:
             subject = f"member {self._old.label(tag, name)}"
             if known[name] != new[name].value:
                 before, after = (each or "an object" for each in (known[name], new[name].value))
-                yield Change(Kind.VALUE_CHANGED, subject, before, after, roles=roles)
+                is_flag = self._new.classes[tag].kind is ClassKind.FLAG
+                is_pinned = is_flag and before.startswith("-") != after.startswith("-")
+                kind = Kind.FLAG_PINNED if is_pinned else Kind.VALUE_CHANGED
+                yield Change(kind, subject, before, after, roles=roles)
             elif name in old and old[name].label != new[name].label:
                 yield Change(Kind.RENAMED, subject, new=new[name].label or name, roles=roles)
         # An alias of a member that stays may come and go.

@@ -134,6 +134,13 @@ _RULES: Final = {
         "Restore it, and give new members new values. With auto(), add them at the end, and write "
         "out the old value of a renamed member",
     ),
+    Kind.FLAG_PINNED: _Rule(
+        Verdict.NEEDS_MARK,
+        f"the value of {_CHANGED}, because only Python 3.14 keeps a flag negative, so it would not be "
+        "found in an index or in a tuple that is a key",
+        "With the earlier Python and value, remove those indexes, or move those rows to an attribute with "
+        "another type of key. Then give the member a value that is not negative",
+    ),
     Kind.VALUE_RESERVED: _Rule(
         Verdict.NEEDS_MARK,
         "{subject} has the value of the removed {old}, which clients and events may still hold",

@@ -12,13 +12,14 @@ import struct
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, Flag
 from math import floor, inf, isinf, isnan, nextafter
 from operator import is_
 from typing import Any, Final, Literal, get_args
 from uuid import UUID
 
 from mosaik.encoding.annotations import bare_type, class_in, union_members
+from mosaik.encoding.flags import other_value
 from mosaik.encoding.records import stored_member_name
 from mosaik.primitives.ids import Digest, PeerId
 
@@ -106,6 +107,11 @@ def table_sort_key_of(key: Any) -> bytes:
     if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
         return sort_key_of(key)
     return _moment(key) if isinstance(key, datetime) else _decimal(key)
+
+
+def other_sort_key(key: Flag) -> bytes:
+    """Return the sort key that a negative flag has on the other version of Python; see `other_value`."""
+    return (b"" if isinstance(key, int) else MEMBER) + sort_key_of(other_value(key))
 
 
 def successor(prefix: bytes) -> bytes:

@@ -19,6 +19,7 @@ from mosaik.encoding.annotations import (
     union_members,
 )
 from mosaik.encoding.records import is_record
+from mosaik.encoding.stable_text import stable_repr
 from mosaik.encoding.type_info import cached_by_type
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.values.shapes import ATOMS, shape_of
@@ -70,7 +71,7 @@ def literals_digest(of: Any) -> bytes:
     found = [
         (path, get_args(it)) for path, it in annotations_within(of) if get_origin(it) is Literal
     ]
-    return bytes(Digest.hash(repr(found).encode()))
+    return bytes(Digest.hash(stable_repr(found).encode()))
 
 
 def replace_unknown_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:

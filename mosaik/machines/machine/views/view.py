@@ -14,13 +14,20 @@ import re
 import sys
 from collections.abc import Callable, MutableSequence, MutableSet
 from copy import deepcopy
+from enum import Flag
 from reprlib import recursive_repr
 from types import FrameType
 from typing import Any, ClassVar, Final
 
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.state_machine.protocol.calls import text_of
-from mosaik.state_machine.values.keys import MEMBER, require_same_key, sort_key_of, stored_key
+from mosaik.state_machine.values.keys import (
+    MEMBER,
+    other_sort_key,
+    require_same_key,
+    sort_key_of,
+    stored_key,
+)
 
 #: Matches the errors that C code raises for a view. `json` names the view's `__class__`, and others its type.
 _COMPLAINT: Final = re.compile(
@@ -159,7 +166,9 @@ class ContainerView:
         elements, sort_key = self._elements, self._sort_key_of(key)
         elements.access.check()
         if (row := elements.rows.get(sort_key)) is None:
-            return None
+            if not isinstance(key, Flag) or (row := elements.rows.get(other_sort_key(key))) is None:
+                return None
+            return other_sort_key(key) if elements.key(row[0]) == key else None
         if MEMBER[0] in sort_key:
             require_same_key(elements.key(row[0]), key)
         return sort_key
