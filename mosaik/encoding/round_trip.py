@@ -15,13 +15,14 @@ from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from enum import Enum
+from enum import Enum, Flag
 from typing import Any, Final
 
 import msgspec
 from msgspec import inspect
 
 from mosaik._util.interruptions import reraise_interruption
+from mosaik.encoding.flags import stable_value
 from mosaik.encoding.records import DICTS, is_object_class, post_init_of
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_classes import is_text_class
@@ -112,6 +113,12 @@ def _changed(sent: Any, received: Any, declared: inspect.Type) -> str:
         if repr(before) == repr(after):
             return f"the class {before.__name__} was redefined; close the handle and open it again"
         return f"{_change(before, after)}; declare that class, or a union that has it"
+    if (
+        before is after
+        and issubclass(before, Flag)
+        and stable_value(sent) == stable_value(received)
+    ):
+        return ""
     if issubclass(before, Enum) and issubclass(after, Enum) and sent.name != received.name:
         return f"{sent} would arrive as {received}; pass a member of {after.__name__}"
     if isinstance(declared, inspect.TypedDictType):

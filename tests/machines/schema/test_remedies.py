@@ -109,6 +109,13 @@ def planned(*members: str) -> Code:
     return order("plan: Plan = Plan(1)", above=enum(*members))
 
 
+def flagged(value: int, **rest: Any) -> Code:
+    """Return a release whose flag has the member ALL with exactly this value, on any version of Python."""
+    new = "def __new__(cls, text): it = int.__new__(cls, text); it._value_ = int(it); return it"
+    members = enum(new, "A = '1'", "B = '2'", f"ALL = '{value}'", base="enum.IntFlag")
+    return order("plan: Plan", above=members, **rest)
+
+
 def record(name: str, *lines: str, options: str = "") -> str:
     return f"@dataclass({options})\nclass {name}:\n    " + "\n    ".join(("a: int", *lines)) + "\n"
 
@@ -336,6 +343,15 @@ NO_DEFAULT: Final = Case(
 STORED_CASES: Final = [
     *(case._replace(rule=STORED[kind]) for kind, case in NAMED_CASES),
     NO_DEFAULT,
+    Case(
+        STORED[Kind.FLAG_PINNED],
+        "remove those indexes",
+        [flagged(-1, body=BY_PLAN)],
+        flagged(3, body=BY_PLAN),
+        [flagged(-1), flagged(3), flagged(3, body=BY_PLAN)],
+        "Order(5, Plan.ALL)",
+        "it.plan is Plan.ALL and self.by[Plan.ALL, 'a'] == 'a'",
+    ),
     Case(
         STORED[Kind.NO_UNION],
         "move any index or backfill",
