@@ -415,7 +415,8 @@ async def test_memory_of_merging_and_fetching_is_far_below_the_size_of_the_backu
     noise = Random(0).randbytes(500_000)
     (tmp_path / "bucket").mkdir()
     bucket, log = open_bucket(url := (tmp_path / "bucket").as_uri()), Log(61, padding=noise)
-    await log.put_base(bucket, 1, 1, [Random(n).randbytes(500_000) for n in range(60)])
+    # Eight downloads may hold two blocks of 1 MiB each, so the backup must be far larger than that.
+    await log.put_base(bucket, 1, 1, [Random(n).randbytes(500_000) for n in range(120)])
     runs = await log.put_runs(bucket, *((at, at + 6) for at in range(1, 61, 6)))
     tracemalloc.start()
     try:
