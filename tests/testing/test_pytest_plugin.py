@@ -288,8 +288,9 @@ import pytest
 from tally import Tally
 
 @pytest.mark.asyncio
-@pytest.mark.mosaik(nodes=1, storage="memory", machine="tally:Tally")
-async def test_it(cluster):
+@pytest.mark.mosaik(nodes=1, storage="memory", machine=Tally)
+async def test_it(cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     async with cluster:
         node = await cluster.leader()
         await node.execute(Tally.first())
@@ -301,11 +302,14 @@ async def test_it(cluster):
 
 
 @pytest.mark.slow
-def test_code_on_killed_nodes_counts_as_covered(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("settings", "source"), [("", "tally"), ("branch = true", "."), ('patch = ["subprocess"]', ".")]
+)
+def test_code_on_killed_nodes_counts_as_covered(tmp_path: Path, settings: str, source: str) -> None:
     pytest.importorskip("pytest_cov")
-    (tmp_path / "pyproject.toml").write_text('[tool.coverage.run]\npatch = ["subprocess"]\n')
+    (tmp_path / "pyproject.toml").write_text(f"[tool.coverage.run]\n{settings}\n")
     (tmp_path / "tally.py").write_text(TALLY)
-    result = run(tmp_path, COVERED, "--cov=tally", "--cov-fail-under=100")
+    result = run(tmp_path, COVERED, f"--cov={source}", "--cov-fail-under=100")
     assert result.returncode == 0, result.stdout
 
 

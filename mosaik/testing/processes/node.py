@@ -27,6 +27,7 @@ from mosaik.testing.faults import (
 )
 from mosaik.testing.processes.forked import fork_node
 from mosaik.testing.processes.machine_names import MachineSource, import_name
+from mosaik.testing.processes.measuring import is_measured, with_coverage
 from mosaik.testing.processes.process import MAX_LINE, Child, Process, ProcessEnded, ProcessEvent
 from mosaik.testing.processes.results import ResultReader
 from mosaik.testing.report.masking import mask_for
@@ -36,8 +37,6 @@ from mosaik.testing.report.timeline import Lane, Track
 DEFAULT_TIMEOUT: Final = 30.0
 #: The events that change whether a node is online, and the state after each.
 _ONLINE_EVENTS: Final = {"online": True, "offline": False}
-#: With either of these variables, coverage.py measures each new Python process.
-_COVERAGE_VARIABLES: Final = ("COVERAGE_PROCESS_CONFIG", "COVERAGE_PROCESS_START")
 #: Seconds for a node to save its coverage. One that hangs is killed without it.
 _COVERAGE_TIMEOUT: Final = 10.0
 
@@ -77,6 +76,7 @@ class _NodeProcess(Process):
         self._record_role: Final = record_role
 
     async def _spawn(self, environ: Mapping[str, str], log: IO[bytes]) -> Child:
+        environ = with_coverage(environ)
         forked = await fork_node(self._command, environ, log, MAX_LINE)
         return forked or await super()._spawn(environ, log)
 
@@ -182,7 +182,7 @@ class ClusterNode:
         self._lane.start()
         event = await self.process.wait_for_event("listening", timeout=timeout)
         self._peer = PeerId(event["peer"])
-        self._has_unsaved_coverage = any(name in os.environ for name in _COVERAGE_VARIABLES)
+        self._has_unsaved_coverage = is_measured(with_coverage(os.environ))
 
     async def kill(self) -> None:
         """Kill the node with SIGKILL, so that it flushes and closes nothing, and wait for it to exit."""
