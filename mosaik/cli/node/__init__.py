@@ -88,8 +88,8 @@ def node(
     except those that have started a session of their own. In that case, and on macOS, a node that runs in a
     terminal can miss a process that was left behind.
 
-    The member has no standard input, so breakpoint() works only in an embedded member. The command behaves
-    as if your shell or your init system had started it directly:
+    The member has no standard input, so breakpoint() fails in it, and its prints go to standard error. The
+    command behaves as if your shell or your init system had started it directly:
 
     Standard streams: The command has all three. If it closes its input or output, the other end notices.
     The node's log also goes to standard error.

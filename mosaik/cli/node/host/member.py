@@ -22,7 +22,7 @@ if __name__ == "__main__":  # The other imports take a while.
     ignore_signals([*STOP_SIGNALS, *HANGUP_SIGNALS, *OTHER_SIGNALS])
     gc.disable()  # `run_node` enables it when the groups are joined.
 
-from mosaik._system.stdin import open_stdin
+from mosaik._system.stdin import open_stdin, reserve_stdin
 from mosaik._util.code_files import Stamp
 from mosaik._util.loops import run_in_thread, run_together
 from mosaik.cli.app import run_command
@@ -135,6 +135,7 @@ def _member() -> None:
     # A buffer would take the requests that follow.
     with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as pipe:
         launch = msgspec.json.decode(pipe.readline(_MAX_LINE), type=Launch)
+    reserve_stdin()
     sys.path.insert(0, launch.directory)
     events = EventWriter()
     try:

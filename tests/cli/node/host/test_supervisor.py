@@ -317,3 +317,37 @@ def test_release_is_deployed_if_its_modules_were_found_by_a_resolved_path(
     release("two", NEW_SHOP)
     assert (host.deploy(), host.ask("add()")) == ("deployed", "101")
     assert host.deploy() == "unchanged"
+
+
+DEBUGGED_SHOP = f"""{SHOP}
+    @command
+    def debug(self) -> None:
+        print("the total is", self.total)
+        breakpoint()
+"""
+DEBUGGING = APPLICATION.replace(
+    "def add():",
+    """
+def debug():
+    try:
+        client.execute(Shop.debug())
+    except Exception as error:
+        return error
+
+def add():""",
+)
+
+
+@pytest.mark.slow
+def test_member_prints_at_once_and_refuses_a_breakpoint_with_the_remedy(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    monkeypatch.delenv("PYTHONBREAKPOINT", raising=False)
+    (host.directory / "shop.py").write_text(DEBUGGED_SHOP)
+    host.start(command=[sys.executable, "-c", DEBUGGING])
+    for total in range(2):
+        assert re.search("no standard input.*MemoryGroup", host.ask("debug()"))
+        assert f"the total is {total}\n" in host.log
+        assert host.ask("add()") == str(total + 1)
+    assert host.finish() == 7
