@@ -1,5 +1,6 @@
 """A command that writes many rows takes shorter paths, and must have the outcome of the long ones."""
 
+import re
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any
@@ -65,6 +66,17 @@ def test_object_in_two_of_many_rows_fails_the_command(shop, other):
     assert "one object is in both" in error
     assert "It.a[7]" in error
     assert f"It.{other}" in error
+
+
+def test_shallow_copy_of_a_row_fails_with_the_outermost_shared_part():
+    replicas = Replicas(a=(dict[int, Item], {}))
+    replicas.changes(lambda it: it.a.update({1: Item(tags=[{"n": 1, "to": [["ann"]]}])}))
+
+    def copy_row(machine):
+        machine.a[2] = Item(tags=[dict(machine.a[1].tags[0])])
+
+    error = str(replicas.run(copy_row).error)
+    assert re.search(r"the list at It\.a\[[12]\]\.tags\[item\]\[value\]\. .*copy\.deepcopy", error)
 
 
 def test_write_after_a_container_was_saved_does_not_reach_the_leaders_copy(shop, monkeypatch):
