@@ -27,6 +27,9 @@ thread. Arguments, results and errors are the same. The extra ``uvloop`` makes t
 | `Network`, its groups, streams and collections | Raise `ConfigError`. Use a `Client`. |
 | An asynchronous `Client` that has been used | Raises `ConfigError`. Create it after the fork. |
 
+No handle can be pickled, so a worker that `multiprocessing` starts with ``forkserver`` or ``spawn`` must
+create its own `Client`.
+
 The background thread starts at the first call to mosaik. Python emits a `DeprecationWarning` when a process
 with threads forks, so make no call before the fork if you can.
 

@@ -34,6 +34,7 @@ from typing import (
     overload,
 )
 
+from mosaik._util.process_bound import ProcessBound
 from mosaik._util.validation import Seconds, seconds
 from mosaik.blocking.limits import Failure, Limit, wait_failure, write_failure
 from mosaik.blocking.loop import current
@@ -52,7 +53,7 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 
-class Handle(Generic[A_co]):
+class Handle(ProcessBound, Generic[A_co]):
     """A blocking wrapper of an asynchronous object that runs on mosaik's background event loop.
 
     A forked child process can use the wrapper only if ``recreate`` is given, which creates an equivalent

@@ -10,6 +10,7 @@ from time import monotonic
 from typing import Generic, Self, TypeVar
 
 from mosaik._util.loops import require_loop
+from mosaik._util.process_bound import ProcessBound
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import StreamClosed
 from mosaik.streams.endpoint import SLICE, Endpoint
@@ -21,7 +22,7 @@ from mosaik.streams.when import StreamWhen, Subscribed
 T = TypeVar("T")
 
 
-class StreamHandle:
+class StreamHandle(ProcessBound):
     """The methods and properties that `Producer` and `Consumer` share."""
 
     def __init__(self, endpoint: Endpoint) -> None:

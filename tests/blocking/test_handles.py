@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import pickle
 import signal
 import sys
 import threading
@@ -31,6 +32,7 @@ from mosaik.blocking import (
     Set,
     Vec,
 )
+from mosaik.blocking.handle import unwrap
 from mosaik.blocking.loop import current
 from mosaik.collections import OpenOptions, QueueEntry
 from mosaik.coordination import Holder, Item
@@ -314,3 +316,12 @@ def test_node_of_the_parent_process_is_refused_with_the_remedy_for_preload(
             ConfigError, match=r"--preload.*first request.*`mosaik node -- COMMAND`"
         ):
             network.groups()
+
+
+def test_pickling_a_handle_names_it_and_the_remedy(network: Network, client: AnyClient) -> None:
+    with join(network, GroupKey.generate(), Tally()) as group:
+        for handle in (client, network, group):
+            remedy = rf"this {type(handle).__name__} .* worker .*Client\.from_config"
+            for each in (handle, unwrap(handle)):
+                with pytest.raises(TypeError, match=remedy):
+                    pickle.dumps(each)
