@@ -1,8 +1,15 @@
 """Single Zstandard frames, as snapshots, backups and pages of results store them."""
 
-from compression import zstd
+from mosaik.errors import CodecError, ConfigError
 
-from mosaik.errors import CodecError
+try:
+    from compression import zstd
+except ImportError as error:
+    raise ConfigError(
+        "this Python was built without the module compression.zstd, which mosaik needs for snapshots "
+        "and results. Install the headers of libzstd (libzstd-dev or libzstd-devel) and build Python "
+        "again, or use a build that has the module"
+    ) from error
 
 
 def compress(plain: bytes, *, with_checksum: bool = False) -> bytes:
