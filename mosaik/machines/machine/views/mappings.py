@@ -386,6 +386,9 @@ class CounterView(DictView):
     __add__ = on_copy(operator.add)
     __sub__ = on_copy(operator.sub)
     __and__ = on_copy(operator.and_)
+    if "__xor__" in _COUNTER:  # since Python 3.15
+        __xor__ = on_copy(operator.xor)
+        __ixor__ = _COUNTER["__ixor__"]
     __eq__ = on_copy(operator.eq)
     __lt__ = on_copy(operator.lt)
     __le__ = on_copy(operator.le)

@@ -1,6 +1,7 @@
 """A function of a library gives Python's answer for a view, or an error with the remedy."""
 
 import operator
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from copy import deepcopy
@@ -36,6 +37,28 @@ def outcome_of(function: Callable[[Any], Any], argument: Any) -> Any:
     except (TypeError, AttributeError, NotImplementedError) as error:
         return type(error)
     return type(result).__name__, result
+
+
+@pytest.mark.parametrize("name", CONTAINERS)
+def test_view_has_every_method_of_its_real_type(name: str) -> None:
+    of, value = CONTAINERS[name]
+    seen: list[str] = []
+    Replicas(it=(of, value)).read(lambda self: seen.extend(dir(type(self.it))))
+    methods = {it for it in dir(type(value)) if callable(getattr(value, it))}
+    assert methods - {*seen, "__class_getitem__"} == set()
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="Counter has no ^")
+def test_view_of_a_counter_has_the_symmetric_difference() -> None:
+    replicas, other, seen = Replicas(it=CONTAINERS["counter"]), Counter("abc"), []
+
+    def change(self: Any) -> None:
+        seen.extend([self.it ^ other, other ^ self.it])
+        self.it ^= other
+
+    replicas.changes(change)
+    replicas.read(lambda self: seen.append(self.it.copy()))
+    assert seen == [Counter("ac")] * 3
 
 
 @pytest.mark.parametrize("name", CONTAINERS)
