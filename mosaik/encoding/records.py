@@ -10,7 +10,6 @@ import builtins
 import copy
 import dataclasses
 import sys
-import typing
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,11 +17,22 @@ from datetime import date, time
 from enum import Enum
 from functools import lru_cache, partial
 from operator import attrgetter
-from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    NamedTuple,
+    NotRequired,
+    ReadOnly,
+    Required,
+    get_args,
+    get_origin,
+)
 
 import msgspec
 from msgspec import NODEFAULT
 
+from mosaik._util.annotations import attribute_types, has_hidden_type
 from mosaik.errors import ConfigError
 
 #: The attribute of a Pydantic model comes first, because a failing `hasattr` is slow on a model.
@@ -35,6 +45,8 @@ _MODEL_STATE: Final = (
     "__pydantic_extra__",
     "__pydantic_private__",
 )
+#: The class in which a struct keeps the factory of a field.
+_STRUCT_FACTORY: Final = msgspec.defstruct("_", [("it", Any, [])]).__struct_defaults__[0].__class__
 #: The version that retires whatever has no such mark.
 NEVER: Final = sys.maxsize
 #: The version of `Retired()`. No machine reaches it, so the recorded schema alone says when it has happened.
@@ -309,12 +321,8 @@ def fields_of(cls: Any) -> tuple[RecordField, ...]:
     if is_model(cls):
         return tuple(_model_fields(cls))
     if issubclass(cls, msgspec.Struct):
-        return tuple(
-            RecordField(each.name, each.type, each.default, each.default_factory)
-            for each in msgspec.structs.fields(cls)
-        )
-    variables = {each.__name__: each for each in getattr(cls, "__type_params__", ())}
-    hints = typing.get_type_hints(cls, localns=variables or None, include_extras=True)
+        return tuple(_struct_fields(cls))
+    hints = attribute_types(cls)
     if dataclasses.is_dataclass(cls):
         return tuple(
             RecordField(
@@ -329,10 +337,52 @@ def fields_of(cls: Any) -> tuple[RecordField, ...]:
         )
     defaults = getattr(cls, "_field_defaults", {})
     return tuple(
-        RecordField(name, hints.get(name, Any), defaults.get(name, NODEFAULT))
+        RecordField(name, _without_read_only(hints.get(name, Any)), defaults.get(name, NODEFAULT))
         for name in getattr(cls, "_fields", hints)
-        if get_origin(hints.get(name)) is not ClassVar
     )
+
+
+@lru_cache(maxsize=1024)
+def is_misread(cls: Any) -> bool:
+    """Return True if msgspec cannot read a record's annotations, because of `ReadOnly` or a hidden type."""
+    if is_model(cls):
+        return False
+    try:
+        if hasattr(cls, "__total__"):
+            return any(_without_read_only(it) is not it for it in attribute_types(cls).values())
+        return has_hidden_type(cls)
+    except NameError, TypeError:  # reported when a decoder is made
+        return False
+
+
+def _without_read_only(annotation: Any) -> Any:
+    """Return the annotation of a key without `ReadOnly`, which concerns only type checkers."""
+    origin: Any = get_origin(annotation)
+    if origin not in (ReadOnly, Annotated, Required, NotRequired):
+        return annotation
+    given, *marks = get_args(annotation)
+    inner = _without_read_only(given)
+    if origin is ReadOnly:
+        # The class lists such a key as required, unless its annotations are postponed. Then stored dicts may
+        # lack the key, and they must stay readable.
+        return get_args(inner)[0] if get_origin(inner) is Required else inner
+    return annotation if inner is given else origin[(inner, *marks) if marks else inner]
+
+
+def _struct_fields(cls: Any) -> Iterator[RecordField]:
+    if not is_misread(cls):
+        for each in msgspec.structs.fields(cls):
+            yield RecordField(each.name, each.type, each.default, each.default_factory)
+        return
+    # `msgspec.structs.fields` would evaluate the annotations, and may fail on them.
+    hints, names = attribute_types(cls), cls.__struct_fields__
+    defaults = dict(zip(reversed(names), reversed(cls.__struct_defaults__), strict=False))
+    for name in names:
+        default = defaults.get(name, NODEFAULT)
+        if type(default) is _STRUCT_FACTORY:
+            yield RecordField(name, hints[name], factory=default.factory)
+        else:
+            yield RecordField(name, hints[name], default)
 
 
 def _given(default: Any) -> Any:

@@ -13,7 +13,7 @@ import textwrap
 from collections.abc import Iterator
 from typing import Any, Final, NewType
 
-from mosaik._util.annotations import annotations_of
+from mosaik._util.annotations import annotations_of, imported
 
 #: The functions that declare a field, and take its default as their first argument.
 _DECLARING: Final = frozenset(("Field", "PrivateAttr", "attrib", "field"))
@@ -75,4 +75,4 @@ def _resolve(node: ast.AST, names: dict[str, Any]) -> Any:
     """Return what a name such as ``datetime.now`` refers to."""
     if isinstance(node, ast.Attribute):
         return getattr(_resolve(node.value, names), node.attr, _UNRESOLVED)
-    return names.get(node.id, _UNRESOLVED) if isinstance(node, ast.Name) else _UNRESOLVED
+    return imported(names.get(node.id, _UNRESOLVED)) if isinstance(node, ast.Name) else _UNRESOLVED

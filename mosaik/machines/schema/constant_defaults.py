@@ -23,6 +23,7 @@ from typing import Any, Final, get_origin
 
 from msgspec import NODEFAULT
 
+from mosaik._util.annotations import imported
 from mosaik.encoding.records import (
     CopiedDefault,
     RecordField,
@@ -138,7 +139,7 @@ def _instructions(code: CodeType) -> Iterable[tuple[str, str]]:
 def _resolve(opname: str, name: str, function: FunctionType) -> Any:
     """Return the global or enclosed variable that an operation reads, or `_MISSING` for any other."""
     if opname == "LOAD_GLOBAL":
-        return function.__globals__.get(name, getattr(builtins, name, _MISSING))
+        return imported(function.__globals__.get(name, getattr(builtins, name, _MISSING)))
     cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
     try:
         return cells[name].cell_contents if opname == "LOAD_DEREF" else _MISSING

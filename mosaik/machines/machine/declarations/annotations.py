@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from inspect import currentframe
-from typing import Any, Final, TypeVar, get_args, get_origin
+from typing import Any, Final, get_args
 from weakref import WeakKeyDictionary
 
-from mosaik._util.annotations import resolve
+from mosaik._util.annotations import is_method, is_type, resolve, types_in
 from mosaik._util.causes import foreign_cause
-from mosaik.encoding.annotations import class_in, substituted
+from mosaik.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.errors import CodecError, ConfigError
 
@@ -33,7 +33,7 @@ def remember_scope(cls: type) -> None:
         frame = frame.f_back
     # Of the local names, only types are kept, so that no other object outlives its function.
     local = {} if frame.f_locals is frame.f_globals else frame.f_locals
-    _scopes[cls] = frame.f_globals, {name: it for name, it in local.items() if _is_type(it)}
+    _scopes[cls] = frame.f_globals, {name: it for name, it in local.items() if is_type(it)}
 
 
 def scope_of_function(function: Any, machine: type) -> type:
@@ -47,16 +47,14 @@ def scope_of_function(function: Any, machine: type) -> type:
     return owner
 
 
-def _is_type(value: object) -> bool:
-    return isinstance(value, type | TypeVar) or get_origin(value) is not None
+def evaluate(annotation: Any, owner: type, where: str, function: Any = None) -> Any:
+    """Resolve the names in an annotation from the body of `owner`, or from the signature of `function` in it.
 
-
-def evaluate(annotation: Any, owner: type, where: str) -> Any:
-    """Resolve the names in an annotation from the body of `owner`. `where` locates it in errors."""
+    `where` locates the annotation in errors.
+    """
     module, local = _scopes.get(owner) or (vars(sys.modules[owner.__module__]), {})
     # Methods are left out of the scope, so that one named `list` or `set` hides no type.
-    scope = local | {name: each for name, each in vars(owner).items() if _is_type(each)}
-    scope |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+    scope = local | types_in(owner, function)
     try:
         return resolve(annotation, module, scope)
     except (NameError, TypeError, AttributeError, SyntaxError) as error:
@@ -71,6 +69,13 @@ def require_supported(
     of: Any, where: str, check: Callable[[Any], None] = require_round_trip
 ) -> None:
     """Raise `ConfigError` unless values of the type `of` can be encoded, as decided by `check`."""
+    # Python evaluates the value of a `type` statement, and Pydantic the fields of a model.
+    for path, part in annotations_within(of):
+        if is_method(part):
+            raise ConfigError(
+                f"{where}: {f'at {path}, ' * bool(path)}a method hides a type of the same name. "
+                "Import that type under another name, or write it with its module"
+            )
     try:
         check(of)
     except CodecError as error:

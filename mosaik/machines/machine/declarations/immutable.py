@@ -34,7 +34,15 @@ _KNOWN: Final = {
     # A class decorator replaces these field declarations, and the values that it assigns are checked then.
     "attr": {"_CountingAttr"},
     "dataclasses": {"Field"},
-    "builtins": {"NoneType", "NotImplementedType", "ellipsis", "range", "type", "module"},
+    "builtins": {
+        "NoneType",
+        "NotImplementedType",
+        "ellipsis",
+        "range",
+        "sentinel",
+        "type",
+        "module",
+    },
     "datetime": {"date", "time", "timedelta", "tzinfo"},
     "decimal": {"Decimal"},
     "enum": {"Enum"},

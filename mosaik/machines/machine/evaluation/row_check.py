@@ -20,7 +20,7 @@ from mosaik.errors import CodecError
 from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.machine.evaluation.row_names import describe_row, misfit_error
+from mosaik.machines.machine.evaluation.row_names import describe_row, earlier_type, misfit_error
 from mosaik.machines.machine.evaluation.stale_rows import (
     StaleHeaders,
     layouts_in,
@@ -224,5 +224,7 @@ class RowCheck:
                 row = describe_row(access, name, where, sort_key)
                 raise misfit_error(row, "holds a value or an earlier default") from error
         if misfit := self._difference.find(name, head, (key, cell), access.header):
-            raise misfit_error(describe_row(access, name, where, sort_key), f"holds {misfit.text}")
+            row = describe_row(access, name, where, sort_key)
+            earlier = earlier_type(name, self._old.stored, self._new.code)
+            raise misfit_error(row, f"holds {misfit.text}", earlier)
         return not is_urgent

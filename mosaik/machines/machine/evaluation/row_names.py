@@ -6,6 +6,7 @@ from mosaik.errors import CodecError
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import INDEXED, SORTED
 from mosaik.machines.machine.views.access import Access
+from mosaik.machines.schema.model import Schema, spell
 from mosaik.state_machine.protocol.calls import preview
 from mosaik.state_machine.protocol.schema_change import RowDoesNotFit
 
@@ -36,10 +37,20 @@ def describe_key(access: Access, where: str, kind: int, sort_key: Any, key: Cell
         return f"{where}[...]"
 
 
-def misfit_error(row: str, fault: str) -> RowDoesNotFit:
-    """Return the error for a stored value that blocks an upgrade, because the new schema forbids it."""
+def misfit_error(row: str, fault: str, earlier: str = "") -> RowDoesNotFit:
+    """Return the error for a stored value that blocks an upgrade, because the new schema forbids it.
+
+    `earlier` is the type that the attribute has in force, if the new schema changes it.
+    """
+    remedy = f". To keep the data as it is, write `{earlier}`" if earlier else ""
     return RowDoesNotFit(
         f"{row} {fault}, which this code does not allow. Change that with a command that "
         "reads no such value, and run `mosaik upgrade`. Or deploy code that allows it, or a "
-        "higher version that converts it in migrate()"
+        f"higher version that converts it in migrate(){remedy}"
     )
+
+
+def earlier_type(name: str, old: Schema, new: Schema) -> str:
+    """Return the annotation of an attribute in the schema `old` if it differs in `new`, or else ""."""
+    before, after = old.attributes.get(name), new.attributes.get(name)
+    return spell(before.type) if before and after and before.type != after.type else ""

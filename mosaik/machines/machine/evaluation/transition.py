@@ -32,7 +32,7 @@ from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.conversion import Converter
 from mosaik.machines.machine.evaluation.row_check import RowCheck
-from mosaik.machines.machine.evaluation.row_names import describe_row, misfit_error
+from mosaik.machines.machine.evaluation.row_names import describe_row, earlier_type, misfit_error
 from mosaik.machines.machine.evaluation.stale_rows import (
     StaleHeaders,
     layouts_in,
@@ -277,7 +277,8 @@ class Transition:
 
     def _misfit(self, name: str, sort_key: Any, fault: str) -> RowDoesNotFit:
         where = self._state.attributes[name].where
-        return misfit_error(describe_row(self._access(), name, where, sort_key), fault)
+        earlier = earlier_type(name, self._old.stored, self._old.code)
+        return misfit_error(describe_row(self._access(), name, where, sort_key), fault, earlier)
 
 
 def edited_containers(schema: RowSchema) -> set[str]:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any, Final
 
+from mosaik.encoding.annotations import EXTRA_ITEMS
 from mosaik.encoding.masking import Declared, Masked, Parts, masked
 from mosaik.encoding.text_classes import SECRET
 from mosaik.encoding.text_form import SECRET_LABEL
@@ -194,6 +195,7 @@ class _Stored(Declared):
             if isinstance(each, Reference) and classes[each.name].kind is ClassKind.TYPED_DICT
         ]
         named = self._fields(typed_dicts, positions, others)
+        others += positions.get(EXTRA_ITEMS, ())
         return Parts(self._masks.union(keys), named, self._masks.union(others))
 
     def _fields(

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import NODEFAULT
 
-from mosaik._util.annotations import attribute_types, resolve, signature_of
+from mosaik._util.annotations import attribute_types, resolve, signature_of, types_in
 from mosaik.encoding.records import RecordField, fields_of
 
 
@@ -39,9 +39,9 @@ def _assigned(cls: type) -> Iterator[RecordField]:
     init = vars(cls).get("__init__")
     if not inspect.isfunction(init) or "__dataclass_fields__" in vars(cls):
         return
-    for name, parameter in signature_of(init).parameters.items():
+    for name, parameter in signature_of(init, cls).parameters.items():
         if parameter.annotation is not parameter.empty and name in init.__code__.co_names:
             # The other parameters may have types that only a type checker knows.
-            annotation = resolve(parameter.annotation, init.__globals__)
+            annotation = resolve(parameter.annotation, init.__globals__, types_in(cls, init))
             default = NODEFAULT if parameter.default is parameter.empty else parameter.default
             yield RecordField(name, annotation, default)
