@@ -6,7 +6,7 @@ from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
 from typing import Generic, TypeVar, Unpack, cast
 
 from mosaik.collections.base import Collection, OpenOptions
-from mosaik.collections.replica.elements import Elements, Keys, TypeOf
+from mosaik.collections.replica.elements import Elements, Keys, TypeOf, one_write
 from mosaik.collections.replica.table import Clear, Exchange, Put, PutMany, RemoveMany, Table
 from mosaik.network import Network
 
@@ -108,7 +108,7 @@ class Dict(DictReader[K, V]):
     async def extend(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> int:
         """Store many values in one write, like `dict.update`. Return the number of new keys."""
         pairs = cast("Mapping[K, V]", items).items() if isinstance(items, Mapping) else items
-        encoded = [(self._keys.encode(key), self._values.encode(value)) for key, value in pairs]
+        encoded = one_write((self._keys.encode(key), self._values.encode(it)) for key, it in pairs)
         return await self._write(PutMany(encoded)) if encoded else 0
 
     async def remove(self, key: K) -> V | None:

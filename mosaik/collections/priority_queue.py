@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar, Unpack
 
 from mosaik.collections.base import Collection, OpenOptions
 from mosaik.collections.replica import queue
-from mosaik.collections.replica.elements import Elements, Keys, Priorities, TypeOf
+from mosaik.collections.replica.elements import Elements, Keys, Priorities, TypeOf, one_write
 from mosaik.errors import ConfigError, InvalidRequest, OutOfRange
 from mosaik.network import Network
 from mosaik.state_machine.values.table import is_blank
@@ -174,10 +174,10 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
         Return how many of their keys are in the queue afterwards. A queue at its capacity may have evicted
         some of them.
         """
-        items = [
+        items = one_write(
             (self._priorities.encode(priority), self._keys.encode(key), self._values.encode(value))
             for priority, key, value in entries
-        ]
+        )
         return await self._write(queue.Insert(items)) if items else 0
 
     async def update_priority(self, key: K, priority: P) -> bool:

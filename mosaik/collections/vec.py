@@ -19,6 +19,7 @@ from mosaik.collections.replica.vector import (
 )
 from mosaik.errors import InvalidRequest, OutOfRange
 from mosaik.network import Network
+from mosaik.state_machine.protocol.calls import preview
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -65,7 +66,7 @@ class VecReader(Collection[Vector], Sequence[T], Generic[T]):
                 self._values.probe(value), start, len(items) if stop is None else stop
             )
         except ValueError:
-            raise ValueError(f"{value!r} is not in {self.name!r}") from None
+            raise ValueError(f"{preview(value)} is not in {self.name!r}") from None
 
     def count(self, value: Any) -> int:
         """Return the number of occurrences of a value."""

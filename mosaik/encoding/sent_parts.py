@@ -6,8 +6,11 @@ msgspec's encoder follows the classes of the values and not the declared type, a
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from decimal import Decimal
+from enum import Enum
 from functools import lru_cache, partial
 from itertools import chain
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -21,76 +24,122 @@ from mosaik.encoding.records import (
     fields_of,
     is_attrs_class,
     is_default,
+    is_model,
     is_record,
     values_getter,
 )
 from mosaik.encoding.registered import CONVERTERS
-from mosaik.encoding.size import ATOMS, PartsOf
-from mosaik.encoding.type_info import (
-    Record,
-    bounded_structs,
-    cached_by_type,
-    class_of,
-    members_of,
-    parts_leading_to,
-    type_info,
-)
+from mosaik.encoding.size import ATOMS, SMALL_BYTES, PartsOf
+from mosaik.encoding.text_classes import has_text, to_text
+from mosaik.encoding.type_info import Record, class_of, members_of, type_info
 from mosaik.encoding.wire_type import EXTRA_FIELDS, allows_extra
 
-_COLLECTIONS: Final = (inspect.CollectionType, inspect.DictType, inspect.FrozenDictType)
-_TEXTS: Final = (inspect.StrType, inspect.BytesType, inspect.ByteArrayType)
+_SHORT: Final = (
+    *(inspect.NoneType, inspect.BoolType, inspect.IntType, inspect.FloatType, inspect.UUIDType),
+    *(inspect.EnumType, inspect.LiteralType, inspect.DateTimeType, inspect.DateType),
+)
+_BUFFER_SIZES: Final[dict[Any, PartsOf]] = {
+    memoryview: attrgetter("nbytes"),
+    msgspec.msgpack.Ext: lambda value: len(value.data),
+}
+#: What `estimate` adds for each part. So it gives up after some thousand parts, and in a cycle.
+_PART_BYTES: Final = 16
 #: Fewer records are taken apart one by one.
 _MANY: Final = 4
 
 
-@cached_by_type
-def flat_classes(of: Any) -> dict[type, Callable[[Any], Sequence[Any]]]:
-    """Return the classes in a union whose values have a fixed number of atoms, with readers of their fields.
+def quick_estimates(of: Any) -> dict[type, Callable[[Any], int] | None]:
+    """Return faster forms of `estimate` for the usual classes of a type, or None for those that are small.
 
-    The encoding of such a value is at most a few times as large as the value, so it needs no walk.
+    They trust that a field which is declared as a number or another short scalar holds one.
     """
-    root = type_info(of)
-    growing = parts_leading_to(root, lambda part: isinstance(part, _COLLECTIONS))
-    records = (it for it in members_of(root) if isinstance(it, Record) and id(it) not in growing)
-    flat = bounded_structs(of) & {*map(class_of, records)}
-    readers = {cls: split for cls in flat if (split := _record_splitter(cls)) is not None}
-    return {**readers, **dict.fromkeys(ATOMS, _alone)}
+    quick: dict[type, Any] = dict.fromkeys(ATOMS) | {str: len, bytes: len}
+    for record in members_of(type_info(of)):
+        if isinstance(record, Record) and not is_model(cls := class_of(record)):
+            names = [it.name for it in record.fields if not _is_short(it.type)]
+            quick[cls] = _estimate_of_fields(names) if names else None
+    return quick
 
 
-@cached_by_type
-def textless_classes(of: Any) -> frozenset[type]:
-    """Return those `flat_classes` that are declared without any text or bytes, and so are always small."""
-    root = type_info(of)
-    with_text = parts_leading_to(root, lambda part: isinstance(part, _TEXTS))
-    records = (it for it in members_of(root) if isinstance(it, Record) and id(it) not in with_text)
-    return frozenset(map(class_of, records)).intersection(flat_classes(of))
+def _is_short(part: inspect.Type) -> bool:
+    return all(isinstance(it, _SHORT) for it in members_of(part))
 
 
-def _alone(atom: Any) -> Sequence[Any]:
-    return (atom,)
+def _estimate_of_fields(names: list[str]) -> Callable[[Any], int]:
+    def estimate_fields(record: Any) -> int:
+        size = 0
+        for name in names:
+            if type(part := getattr(record, name, None)) is str or type(part) is bytes:
+                size += len(part)
+            elif type(part) not in ATOMS:
+                size += estimate(part)
+        return size
+
+    return estimate_fields
+
+
+def estimate(value: Any) -> int:
+    """Return about the rough size of a value, or anything beyond `SMALL_BYTES` if it is larger.
+
+    This is several times faster than `measure`, because it does not remember what it has visited.
+    """
+    size = 0
+    pending: list[Any] = [(value,)]
+    cls: Any
+    for parts in pending:
+        if (size := size + _PART_BYTES * len(parts)) > SMALL_BYTES:
+            break
+        for part in parts:
+            if (cls := type(part)) is str or cls is bytes:
+                size += len(part)
+            elif cls in ATOMS:
+                continue
+            elif cls is list or cls is tuple:
+                pending.append(part)
+            elif cls is dict:
+                pending += part, part.values()
+            elif (split := splitter_of(cls)) is not None:
+                try:
+                    inner = split(part)
+                except Exception as error:  # noqa: BLE001 - as in `sent_parts`
+                    reraise_interruption(error)
+                    continue
+                if isinstance(inner, int):
+                    size += inner
+                else:
+                    size += len(inner)  # They may be a copy, so stop before there are many.
+                    pending.append(inner)
+                if size > SMALL_BYTES:
+                    break
+    return size
 
 
 def sent_parts(value: Any) -> Sequence[Any] | int:
     """Return the fields or items that the encoding of a value has, or else the least size of the value."""
     try:
-        return _splitter(value.__class__)(value)
+        split = splitter_of(value.__class__)
+        return value is not msgspec.UNSET if split is None else split(value)
     except Exception as error:  # noqa: BLE001 - the encoder reports a fault, such as an unset field
         reraise_interruption(error)
         return 0
 
 
 @lru_cache(maxsize=1024)
-def _splitter(cls: Any) -> PartsOf:
+def splitter_of(cls: Any) -> PartsOf | None:
+    """Return the function behind `sent_parts` for a class, or None if its values are short scalars."""
+    if cls in CONVERTERS:
+        return lambda value: len(CONVERTERS[cls].encode(value))
     if (split := _record_splitter(cls)) is not None:
         return split
-    if cls not in CONVERTERS:
-        if issubclass(cls, list | tuple | set | frozenset | deque):
-            return _items
-        if issubclass(cls, DICTS):
-            return lambda value: [*value, *value.values()]
-        if issubclass(cls, bytearray | memoryview | msgspec.Raw):
-            return len
-    return lambda value: value is not msgspec.UNSET
+    if issubclass(cls, list | tuple | set | frozenset | deque):
+        return _items
+    if issubclass(cls, DICTS):
+        return lambda value: [*value, *value.values()]
+    if issubclass(cls, str | bytes | bytearray | msgspec.Raw):
+        return None if issubclass(cls, Enum) else len
+    if cls is Decimal or (has_text(cls) and cls.__module__ != "ipaddress"):
+        return lambda value: len(to_text(value))
+    return _BUFFER_SIZES.get(cls)
 
 
 def _items(collection: Any) -> Sequence[Any]:

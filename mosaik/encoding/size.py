@@ -10,7 +10,7 @@ what it has built. A *rough* size takes a text for its characters and a number f
 and enough for most values. Only a value near its limit gets a second, closer count.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from math import inf
 from operator import length_hint
 from typing import Any, Final
@@ -33,6 +33,8 @@ TEXTS: Final = frozenset((str, bytes, bytearray))
 MAX_BUILT_BYTES: Final = 64 << 20
 #: The most bytes that stand behind one byte of a rough size, as for a float.
 ROUGHNESS: Final = 9
+#: A value of at most this rough size is simply encoded, because that cannot take much memory.
+SMALL_BYTES: Final = 256 << 10
 #: Atoms up to this rough size are counted by encoding them.
 _PIECE_BYTES: Final = 1 << 20
 #: So many atoms take about as long to count as one container.
@@ -44,9 +46,10 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 PartsOf = Callable[[Any], Sequence[Any] | int]
 
 
-def too_large(what: str, size: int, limit: float) -> FrameTooLarge:
+def too_large(what: str, size: int, limit: float, remedy: str = "") -> FrameTooLarge:
     """Return the error for a value whose count was stopped at ``size`` bytes."""
-    return FrameTooLarge(f"{what} takes at least {size} bytes; the limit is {limit}")
+    message = f"{what} takes at least {size} bytes; the limit is {limit}"
+    return FrameTooLarge(f"{message}. {remedy}" if remedy else message)
 
 
 def rough_size(atoms: Sequence[Any]) -> int:
@@ -58,7 +61,7 @@ def rough_size(atoms: Sequence[Any]) -> int:
     return size
 
 
-def size_if_atoms(parts: Sequence[Any]) -> int | None:
+def size_if_atoms(parts: Collection[Any]) -> int | None:
     """Return `rough_size` if all parts are atoms, and otherwise None. It takes one pass for both."""
     size = len(parts)
     for part in parts:

@@ -18,7 +18,7 @@ from mosaik.encoding.schema import describe_shape
 from mosaik.encoding.type_info import find_unhashable, has_extensible_class
 from mosaik.errors import CodecError, ConfigError, InvalidRequest
 from mosaik.primitives.ids import Digest
-from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.calls import Command, Query, preview
 from mosaik.state_machine.protocol.concurrent_snapshots import copies_state
 from mosaik.state_machine.protocol.inherited_snapshots import has_complete_snapshots
 from mosaik.state_machine.protocol.internals import Internals, default_internals, inherits_results
@@ -40,6 +40,7 @@ _PLAIN: Final = (str, bytes, int, float, bool)
 _ATTRIBUTES: Final = (
     *("_key", "_value", "_pair_type", "_items", "_signature"),
     *("_is_plain", "_copy_results", "_key_codec", "_value_codec", "_dict_codec"),
+    "_lookup_codec",
 )
 
 
@@ -175,6 +176,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
             # copied. A round trip through the codec takes a fifth of the time of `deepcopy`.
             self._copy_results = bool(find_unhashable(self._value)) or has_extensible_class(both)
             self._key_codec: Codec[Any] = Codec(self._key, limit=sys.maxsize)
+            # The key of a local query is the only value that has not passed the limit of a command.
+            self._lookup_codec: Codec[Any] = Codec(self._key)
             self._value_codec: Codec[Any] = Codec(self._value, limit=sys.maxsize)
             self._dict_codec: Codec[Any] = Codec(both, limit=sys.maxsize)
         except (CodecError, TypeError) as error:
@@ -280,7 +283,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
                 if value is None:
                     # Stored keys have been through the codec, which turns a UUID into a string, for
                     # example.
-                    value = self._items.get(_copy(self._key_codec, query.key))
+                    value = self._items.get(_copy(self._lookup_codec, query.key))
                 return self._result(value) if self._copy_results else value
             case _Size():
                 return len(self._items)
@@ -289,7 +292,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
                 return _copy(self._dict_codec, items) if self._copy_results else items
             case _:  # pyright: ignore[reportUnnecessaryComparison]  # untyped callers
                 raise CodecError(
-                    f"{query!r} is not a query of a Map; use Get(key), Size() or Items()"
+                    f"{preview(query)} is not a query of a Map; use Get(key), Size() or Items()"
                 )
 
     def reset(self) -> None:

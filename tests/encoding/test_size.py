@@ -4,15 +4,18 @@ import random
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from decimal import Decimal
 from enum import Enum
+from pathlib import PurePosixPath
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, SecretStr
 
 from mosaik import Since
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.registered import CONVERTERS, Converter
 from mosaik.encoding.size import close_size
 from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.state_machine.values.classes import Classes
@@ -67,6 +70,11 @@ BUILDERS: Final = (
 )
 
 
+def always(_: Any) -> int:
+    """An estimate with which every value is measured."""
+    return 1 << 40
+
+
 def draw(seed: int) -> Any:
     """Return a value in which each part may occur many times."""
     rng, pool = random.Random(seed), [*LEAVES]
@@ -96,7 +104,7 @@ def test_result_is_encoded_if_and_only_if_it_fits() -> None:
     ids=["any", "models", "structs"],
 )
 def test_call_is_encoded_if_and_only_if_it_fits(of: Any, wrap: Any) -> None:
-    plain, measured, count = Codec[Any](of), Codec[Any](of, measured=True), 0
+    plain, measured, count = Codec[Any](of, estimate=None), Codec[Any](of, estimate=always), 0
     for value in map(wrap, map(draw, range(200))):
         try:
             encoded = plain.encode(value)
@@ -117,6 +125,21 @@ def test_close_size_is_a_little_below_the_real_size(atom: Any) -> None:
     assert 0.95 * size - 1 <= close_size([atom] * 3) < size
 
 
+class Image:
+    pass
+
+
+@pytest.mark.parametrize(
+    "make",
+    [Decimal, PurePosixPath, SecretStr, lambda it: memoryview(it.encode()), lambda _: Image()],
+    ids=["decimal", "path", "secret", "view", "registered"],
+)
+def test_repeated_long_scalar_is_refused_before_it_is_encoded(make, monkeypatch) -> None:
+    monkeypatch.setitem(CONVERTERS, Image, Converter(lambda _: bytes(100_000), lambda _: Image()))
+    with pytest.raises(FrameTooLarge, match="takes at least 1100001 bytes"):
+        Codec[Any](Any, limit=1 << 20).encode([make("1" * 100_000)] * 50)
+
+
 def test_huge_integers_are_counted() -> None:
     with pytest.raises(FrameTooLarge):
         pack([1 << 800_000] * 100, 1 << 20)
@@ -126,7 +149,7 @@ def test_value_that_contains_itself_is_still_an_invalid_call() -> None:
     value: list[Any] = []
     value += value, value
     with pytest.raises(CodecError, match="cannot be encoded"):
-        Codec[Any](Any, measured=True).encode(value)
+        Codec[Any](Any).encode(value)
 
 
 def test_shortened_value_starts_with_the_same_text() -> None:

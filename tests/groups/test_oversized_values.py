@@ -10,12 +10,15 @@ from typing import Any, ClassVar, Final
 import msgspec
 import pytest
 
-from mosaik import Local, Machine, Rejected, TaskRun, command, query, task
+from mosaik import GroupKey, Local, Machine, Rejected, TaskRun, command, query, task
+from mosaik._system.memory import MemoryLimit
+from mosaik.collections import Dict, PriorityQueue, Vec
 from mosaik.encoding.digest import Digest
 from mosaik.errors import CommandFailed, FrameTooLarge, RejectionUnavailable, ResultUnavailable
-from mosaik.machines import ApplyContext, StateMachine
+from mosaik.machines import ApplyContext, Map, StateMachine
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.protocol.calls import command_codec
 from mosaik.state_machine.values import metering
 from tests.support.members import SERVING, Member, Members
 
@@ -85,6 +88,10 @@ class Shop(Machine, name="shop", events=[Offer], tasks=[publish]):
     @query
     def read(self, value: Any = None) -> Offer | Any:
         return self.body[-1](self)
+
+    @command
+    def count(self, number: int) -> None:
+        pass
 
     @query
     def size(self) -> int:
@@ -239,6 +246,47 @@ async def test_arguments_are_refused(shop: Member, name: str) -> None:
                     await caller.execute(Shop.write(value))
                 with pytest.raises(FrameTooLarge):
                     await caller.query(Shop.read(value))
+
+
+async def test_huge_value_of_a_wrong_type_is_refused(shop: Member) -> None:
+    with building_at_most(16), pytest.raises(FrameTooLarge):
+        await shop.group.execute(Shop.count([TEXT] * MANY))
+
+
+async def test_batch_is_limited_only_by_the_free_memory(
+    plain: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limits = [MemoryLimit("control group", 100 << 20, 80 << 20)]
+    monkeypatch.setattr(command_codec, "memory_limits", lambda: limits)
+    async with plain.client(Plain()) as client:
+        for send in plain.group.execute_many, plain.group.feed_many, client.execute_many:
+            with building_at_most(48), pytest.raises(FrameTooLarge, match="use execute_each"):
+                await send([Pair(TEXT, "")] * MANY)
+    assert len((await plain.group.execute_many([Pair(TEXT, "")] * 90)).results) == 90
+
+
+@pytest.mark.slow
+async def test_collections_and_streams_refuse_values_keys_and_batches(plain: Member) -> None:
+    network, key, of = plain.network, GroupKey.generate(), tuple[str, ...]
+    huge, many = (TEXT,) * MANY, [(TEXT,)] * MANY
+    table = Dict.writer(network, "table", of, of, key=key)
+    queue = PriorityQueue.writer(network, "queue", of, of, of, key=key)
+    vector = Vec.writer(network, "vector", of, key=key)
+    producer = network.streams().produce(of, name="stream", key=key)
+    for send, *arguments in [
+        (table.insert, huge, ()),
+        (table.insert, (), huge),
+        (table.extend, zip(many, many, strict=True)),
+        (queue.extend, zip(many, many, many, strict=True)),
+        (vector.extend, many),
+        (producer.send, huge),
+    ]:
+        with building_at_most(32), pytest.raises(FrameTooLarge):
+            await send(*arguments)
+    for handle in table, queue, vector, producer:
+        await handle.close()
+    with building_at_most(16), pytest.raises(FrameTooLarge):
+        Map(of, int).query(Map.Get(huge))
 
 
 @pytest.mark.slow_variants

@@ -1,7 +1,7 @@
 """Convert the keys, values and priorities of a collection to and from the bytes that replicas hold."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from types import UnionType
 from typing import Any, Final, Generic, TypeAlias, TypeVar
@@ -13,8 +13,10 @@ from mosaik.encoding.codec import Codec
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.encoding.schema import describe_shape
+from mosaik.encoding.size import too_large
 from mosaik.encoding.type_info import find_unhashable, type_info, walk
 from mosaik.errors import CodecError, ConfigError, InvalidRequest
+from mosaik.primitives.entry import MAX_ENTRY_SIZE
 
 T = TypeVar("T")
 
@@ -30,6 +32,21 @@ _ORDERED: Final = (
 )
 
 
+def _size_of_row(row: tuple[bytes, ...]) -> int:
+    return sum(map(len, row))
+
+
+def one_write[E](items: Iterable[E], size_of: Callable[[Any], int] = _size_of_row) -> list[E]:
+    """Collect items while they are encoded. Raise `FrameTooLarge` as soon as they exceed one write."""
+    collected: list[E] = []
+    size = 0
+    for item in items:
+        if (size := size + size_of(item)) > MAX_ENTRY_SIZE:
+            raise too_large("the write", size, MAX_ENTRY_SIZE, "Write in several calls")
+        collected.append(item)
+    return collected
+
+
 class Elements(Generic[T]):
     """Encodes and decodes a collection's values. Equal values get equal bytes in every process.
 
@@ -41,7 +58,9 @@ class Elements(Generic[T]):
     def __init__(self, of: TypeOf[T]) -> None:
         try:
             require_round_trip(of)
-            self._codec: Codec[T] = Codec(of)
+            self._codec: Codec[T] = Codec(
+                of, remedy="Store large values elsewhere and keep a reference"
+            )
         except (CodecError, TypeError) as error:
             raise ConfigError(f"a collection cannot hold {of!r}: {error}") from foreign_cause(error)
         self._plain = of if of in _PLAIN else None
@@ -76,7 +95,7 @@ class Elements(Generic[T]):
 
         A set's values are sorted, because a set's order depends on hashes.
         """
-        encoded = list(map(self.encode, values))
+        encoded = one_write(map(self.encode, values), len)
         return sorted(encoded) if isinstance(values, set | frozenset) else encoded
 
     def probe(self, value: Any) -> bytes:

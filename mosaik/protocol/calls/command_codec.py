@@ -8,10 +8,12 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik._system.memory import memory_limits
 from mosaik._util.causes import foreign_cause
 from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
+from mosaik.encoding.sent_parts import estimate
 from mosaik.encoding.type_info import bounded_structs, has_bounded_depth
 from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.primitives.call_names import NO_NAME, name_in
@@ -53,6 +55,19 @@ _MACHINE_BYTES_PER_TURN: Final = 64 * 1024
 _MAX_FORWARDED_VALUES: Final = 2 * MAX_VALUES
 
 
+def _require_memory(size: int) -> None:
+    """Raise `FrameTooLarge` if a batch has taken more bytes so far than the process has left.
+
+    A batch has no fixed limit. But its commands may share one large value, which each encoding repeats.
+    """
+    for limit in memory_limits():
+        if size > (left := limit.size - (limit.used or 0)):
+            raise FrameTooLarge(
+                f"the batch takes at least {size} bytes, and only {max(left, 0)} more are free under the "
+                f"{limit.name}'s memory limit. Split it, or use execute_each"
+            )
+
+
 class CommandCodec:
     """The encoder and validator of one state machine's commands.
 
@@ -66,9 +81,13 @@ class CommandCodec:
         self._internals = internals_of(machine)
         limit = self._internals.max_command_bytes or _MAX_COMMAND
         self._values = values = self._internals.command_limit
-        # The walk that counts the values of a command also tells whether it must be measured.
-        codec = Codec[Any](machine.command_type, limit=limit, strict=True, measured=values is None)
-        self._codec = codec
+        self._codec = Codec[Any](
+            machine.command_type,
+            limit=limit,
+            strict=True,
+            estimate=estimate if values is None else values.check_unencoded,
+            remedy=_REMEDY,
+        )
         self._limit = limit
         #: True if a `Pack` is a command, as it is of every `Machine`.
         self.can_pack: Final = self._internals.call_names is not None
@@ -87,12 +106,10 @@ class CommandCodec:
 
     def encode(self, commands: Sequence[Any]) -> list[bytes]:
         """Encode commands without checking that they can be decoded; see `validate`."""
-        if self._values is not None:
-            for command in commands:
-                if self._values.check_unencoded(command):
-                    self._require_room(command)
         try:
-            return self._codec.encode_all(commands)
+            return self._codec.encode_all(commands, _require_memory)
+        except FrameTooLarge:
+            raise
         except CodecError:
             pass  # Inside this block, the culprit's error would have this one in its traceback.
         return [self._encode_one(command) for command in commands]
@@ -102,8 +119,6 @@ class CommandCodec:
 
         This costs less than `encode` followed by `validate`, and raises the same errors.
         """
-        if self._values is not None and self._values.check_unencoded(command):
-            self._require_room(command)
         try:
             payload = self._codec.encode_checked(command, self._admit)
             if type(command) in self._bounded or not self._is_too_deep(payload):
@@ -128,17 +143,11 @@ class CommandCodec:
         canonical = self._codec.encode_canonical(self._codec.decode(payload), for_fingerprint=True)
         return hashes + fingerprint_of(canonical)
 
-    def _require_room(self, command: Any) -> None:
-        try:
-            self._codec.require_room(command)
-        except FrameTooLarge as error:
-            raise FrameTooLarge(f"{error}. {_REMEDY}") from None
-
     def _encode_one(self, command: Any) -> bytes:
         try:
             return self._codec.encode(command)
-        except FrameTooLarge as error:
-            raise FrameTooLarge(f"{error}. {_REMEDY}") from None
+        except FrameTooLarge:
+            raise
         except CodecError as error:
             raise self._invalid_command(command, str(error.__cause__)) from foreign_cause(error)
 

@@ -5,9 +5,10 @@ from typing import Any, Final
 from mosaik._util.causes import foreign_cause
 from mosaik._util.interruptions import reraise_interruption
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.sent_parts import estimate
 from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.protocol.clients.wire import MAX_PAYLOAD
-from mosaik.state_machine.protocol.calls import Query
+from mosaik.state_machine.protocol.calls import Query, preview
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
@@ -19,15 +20,16 @@ class QueryCodec:
         self._machine: Final = type(machine).__name__
         self._values = values = internals_of(machine).query_limit
         self._codec: Final = Codec[Any](
-            machine.query_type, limit=MAX_PAYLOAD, measured=values is None
+            machine.query_type,
+            limit=MAX_PAYLOAD,
+            estimate=estimate if values is None else values.check_unencoded,
         )
         self._describe_misuse: Final = internals_of(machine).describe_misuse
 
     def encode_checked(self, query: Any) -> bytes:
         """Encode a query, or raise `CodecError` if a member would refuse it."""
         try:
-            if (values := self._values) is not None and values.check_unencoded(query):
-                self._codec.require_room(query)
+            values = self._values
             return self._codec.encode_checked(query, values.check if values else None)
         except FrameTooLarge:
             raise
@@ -35,7 +37,7 @@ class QueryCodec:
             reraise_interruption(error)
             reason = self._describe_misuse(query, Query) or error.__cause__
             raise CodecError(
-                f"{query!r:.200} is not a query of {self._machine}: {reason}"
+                f"{preview(query)} is not a query of {self._machine}: {reason}"
             ) from foreign_cause(error)
 
     def check(self, payload: bytes) -> Any:

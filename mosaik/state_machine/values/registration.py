@@ -6,6 +6,7 @@ from typing import Any, TypeVar, cast
 
 from mosaik.encoding.records import FROZEN_DICTS
 from mosaik.encoding.registered import CONVERTERS, Converter
+from mosaik.encoding.sent_parts import splitter_of
 from mosaik.encoding.text_classes import is_text_class
 from mosaik.errors import CodecError, ConfigError
 from mosaik.state_machine.values.shapes import ATOMS, STANDARD, shape_of
@@ -54,3 +55,4 @@ def register_type(
 
     CONVERTERS[cls] = Converter(encode_checked, decode)
     shape_of.cache_clear()
+    splitter_of.cache_clear()
