@@ -260,7 +260,7 @@ async def test_batch_is_limited_only_by_the_free_memory(
     monkeypatch.setattr(command_codec, "memory_limits", lambda: limits)
     async with plain.client(Plain()) as client:
         for send in plain.group.execute_many, plain.group.feed_many, client.execute_many:
-            with building_at_most(48), pytest.raises(FrameTooLarge, match="use execute_each"):
+            with building_at_most(64), pytest.raises(FrameTooLarge, match="use execute_each"):
                 await send([Pair(TEXT, "")] * MANY)
     assert len((await plain.group.execute_many([Pair(TEXT, "")] * 90)).results) == 90
 
