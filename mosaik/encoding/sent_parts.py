@@ -90,7 +90,7 @@ def estimate(value: Any) -> int:
         if (size := size + _PART_BYTES * len(parts)) > SMALL_BYTES:
             break
         for part in parts:
-            if (cls := type(part)) is str or cls is bytes:
+            if (cls := type(part)) is str or cls is bytes:  # pyright: ignore[reportUnknownVariableType]
                 size += len(part)
             elif cls in ATOMS:
                 continue
