@@ -1,0 +1,1 @@
+"""Upgrades of Python under a group, with the types that its versions treat differently."""

@@ -1,0 +1,62 @@
+"""The spellings and flag values of each version of Python give one schema."""
+
+import enum
+from ast import literal_eval
+from typing import Annotated
+
+import msgspec
+import pytest
+
+from mosaik import Since
+from mosaik.collections.replica.elements import Keys
+from mosaik.encoding.schema import describe_schema, describe_shape, is_same_schema
+from mosaik.encoding.stable_text import respelled, stable_repr
+from mosaik.machines.schema.spec import contents_of, structure_of
+from mosaik.primitives.ids import Digest
+from mosaik.primitives.machine_spec import MachineSpec
+from tests.groups.upgrades.pythons.machines import Access, Mode
+
+
+def test_spec_is_the_same_whichever_python_wrote_it():
+    def spec(text, everything):
+        members = {"A": {"value": "1"}, "B": {"value": "2"}, "ALL": {"value": everything}}
+        schema = {
+            "attributes": {"mark": {"type": [{"is": "literal", "of": "str", "value": text}]}},
+            "classes": {
+                "Access": {"kind": "flag", "members": members},
+                "Reaction": {"kind": "enum", "members": {"IT": {"value": text}}},
+            },
+        }
+        history = {"removed_members": {"Reaction": {"OLD": text}}}
+        return MachineSpec(contents=msgspec.json.encode({"schema": schema, "history": history}))
+
+    on_311 = spec("'é\\U0001fa77\\U0001faea'", "-1")
+    on_314 = spec("'é\U0001fa77\\U0001faea'", "-1")
+    on_315 = spec("'é\U0001fa77\U0001faea'", "3")
+    assert contents_of(on_311) == contents_of(on_314) == contents_of(on_315)
+    assert structure_of(on_311) == structure_of(on_315) != structure_of(spec("'é'", "3"))
+
+
+@pytest.mark.slow
+def test_every_character_is_spelled_as_on_python_314():
+    """If a newer Python fails here, add the characters that it can print to `stable_text`."""
+    text = "".join(map(chr, range(0x110000))) + "\\u00e9\\\U0001fa77"
+    spelled = stable_repr(text)
+    assert Digest.hash(spelled.encode()).short == "220aaeaebc"
+    assert literal_eval(spelled) == text
+    assert respelled(ascii(text[256:])) == stable_repr(text[256:])
+
+
+def test_negative_flag_has_the_shape_and_the_key_of_its_masked_value():
+    def holder(flag):
+        fields = [("access", flag), ("later", Annotated[flag, Since(2)], flag.ALL)]
+        return msgspec.defstruct("Holder", fields)
+
+    masked = enum.IntFlag("Access", {"READ": 1, "WRITE": 2, "RUN": 4, "NOT_READ": 6, "ALL": 7})
+    assert describe_shape(holder(Access)) == describe_shape(holder(masked))
+    assert is_same_schema(*(describe_schema(holder(it), 2).items() for it in (Access, masked)))
+    keys = Keys(tuple[Access, Mode])
+    assert keys.encode((Access.ALL, Mode.BOTH)) == msgspec.msgpack.encode([7, 3])
+    assert keys.encode((Access(7), Mode.ONE)) == msgspec.msgpack.encode([7, 1])
+    for stored in [7, 3], [-1, -1]:
+        assert keys.decode(msgspec.msgpack.encode(stored)) == (Access.ALL, Mode.BOTH)
