@@ -28,12 +28,16 @@ _SPELLING: Final = re.compile(r"\\\\|\\(u[0-9a-f]{4}|U00(?:0[0-9a-f]|10)[0-9a-f]
 def stable_repr(value: object) -> str:
     """Return the `repr` that a value has on Python 3.14."""
     text = repr(value)
-    return text if text.isascii() else respelled(text)
+    return _NEWER.sub(_escape, text)
 
 
 def respelled(text: str) -> str:
     """Convert a `repr` that any version of Python has written to the one that Python 3.14 writes."""
     return _SPELLING.sub(_respell, text)
+
+
+def _escape(found: re.Match[str]) -> str:
+    return ascii(found[0])[1:-1]
 
 
 def _respell(found: re.Match[str]) -> str:

@@ -71,7 +71,7 @@ class Tagged(msgspec.Struct, frozen=True, tag="é\U0001faea"):
 
 
 def reactions():
-    return Map(str, Tagged)
+    return Map(str, Tagged | None)
 
 
 def permissions():

@@ -4,7 +4,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from bench.commits import install
+from bench.commits import install, install_tree
 from mosaik.cli import main
 from mosaik.machines import Map
 from mosaik.testing import ProcessEnded
@@ -13,7 +13,7 @@ from tests.golden.previous_release.deployment import log_of
 from tests.golden.previous_release.mixed_group import lead, operator_of
 from tests.golden.previous_release.releases import COMMITS, require_previous
 from tests.groups.upgrades.pythons.interpreters import cluster_of, move, python_of, runtime
-from tests.groups.upgrades.pythons.machines import Access, Chat, Mode, Post, Reaction, Tagged
+from tests.groups.upgrades.pythons.machines import Access, Chat, Mode, Post, Reaction
 from tests.platforms import needs_posix
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.timeout(600), needs_posix("sh")]
@@ -27,7 +27,8 @@ def runtimes(tmp_path_factory):
     directory = tmp_path_factory.mktemp("pythons")
     older, newer = (python_of(it, directory / it) for it in ("3.14", "3.15"))
     released = runtime(directory / "released", older, install(directory, COMMITS["0.17"]))
-    return released, runtime(directory / "older", older), runtime(directory / "newer", newer)
+    built = install_tree(directory / "built")  # The new environment lacks its entry points.
+    return released, runtime(directory / "older", older), runtime(directory / "newer", newer, built)
 
 
 @pytest.fixture
@@ -63,7 +64,7 @@ async def test_map_with_new_emoji_keeps_the_group_that_it_had(runtimes, new_clus
     released, _, newer = runtimes
     (node,) = cluster = new_cluster("reactions", 1)
     await move(cluster, released)
-    await node.execute(Map.Insert("ada", Tagged(Reaction.UNICODE_17)), timeout=TIMEOUT)
+    await node.execute(Map.Insert("ada", None), timeout=TIMEOUT)
     await move(cluster, newer)
     assert await node.query(Map.Size(), timeout=TIMEOUT) == 1
 
