@@ -53,9 +53,13 @@ def member_of(cls: Any, value: int) -> Any:
 
 
 def accept_masked_values(cls: Any) -> None:
-    """Let a flag return its negative members for their masked values, if it would refuse those values."""
-    for value, member in negative_members(cls).items():
-        try:
+    """Let a flag return its negative members for their masked values, if it would refuse those values.
+
+    An alias of the value would not do, because msgspec caches the values that a class had at its first use.
+    """
+    members, missing = negative_members(cls), cls._missing_
+    try:
+        for value in members:
             cls(value)
-        except ValueError:
-            member._add_value_alias_(value)  # pyright: ignore[reportPrivateUsage]  # It is documented.
+    except ValueError:
+        cls._missing_ = staticmethod(lambda it: members[it] if it in [*members] else missing(it))

@@ -342,7 +342,7 @@ def _is_unlisted(part: Part, value: Any) -> bool:
         start = json.dumps(value.partition(":")[0] + ":").removesuffix('"')
         return any(label.startswith(start) for label in part.labels)
     if isinstance(value, int) and (flags := _flags(part.labels)):
-        return bool(value & ~flags)
+        return value > 0 and bool(value & ~flags)  # A negative one is masked.
     has_constants = type(value).__name__ in map(kind_of_constant, part.labels)
     return has_constants and type(value).__name__ not in map(kind_of, part.labels)
 
