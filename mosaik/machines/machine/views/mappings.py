@@ -9,9 +9,11 @@ The sort keys of a dict are serial numbers, which keep the order of insertion. T
 import operator
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from enum import Flag
 from itertools import islice
 from typing import Any, ClassVar, Final, cast
 
+from mosaik.encoding.flags import other_value
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.cells import is_own_cell
 from mosaik.machines.machine.rows.collection import Cell, join_key
@@ -27,6 +29,7 @@ from mosaik.state_machine.values.key_order import KeyOrder
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import (
     MEMBER,
+    other_sort_key,
     require_same_key,
     sort_key_of,
     table_sort_key_of,
@@ -260,7 +263,14 @@ class DictView(_MappingView):
         sort_key = elements.rows.find(identity := key_identity(key))
         if sort_key is not None and type(identity) is bytes and MEMBER in identity:
             require_same_key(elements.key(elements.row(sort_key)[0]), key)
-        return sort_key
+        return self._find_other(key) if sort_key is None and isinstance(key, Flag) else sort_key
+
+    def _find_other(self, key: Flag) -> Any:
+        """Return the position of a flag that another version of Python has stored, or None."""
+        elements = self._elements
+        identity = key_identity(other_value(key)) if isinstance(key, int) else other_sort_key(key)
+        at = elements.rows.find(identity)
+        return at if at is not None and elements.key(elements.row(at)[0]) == key else None
 
     def _add(self, key: Any, value: Any) -> None:
         elements, cell = self._elements, key_identity(key)

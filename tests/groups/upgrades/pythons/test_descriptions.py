@@ -10,6 +10,7 @@ from mosaik import Since
 from mosaik.collections.replica.elements import Keys
 from mosaik.encoding.schema import describe_schema, describe_shape, is_same_schema
 from mosaik.encoding.stable_text import respelled, stable_repr
+from mosaik.machines import Map
 from mosaik.machines.schema.spec import contents_of, structure_of
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_spec import MachineSpec
@@ -54,6 +55,8 @@ def test_negative_flag_has_the_shape_and_the_key_of_its_masked_value():
     masked = enum.IntFlag("Access", {"READ": 1, "WRITE": 2, "RUN": 4, "NOT_READ": 6, "ALL": 7})
     assert describe_shape(holder(Access)) == describe_shape(holder(masked))
     assert is_same_schema(*(describe_schema(holder(it), 2).items() for it in (Access, masked)))
+    commands = (Map(str, it).command_type for it in (Access, masked))
+    assert describe_schema(next(commands), 1) == describe_schema(next(commands), 1)
     keys = Keys(tuple[Access, Mode])
     assert keys.encode((Access.ALL, Mode.BOTH)) == msgspec.msgpack.encode([7, 3])
     assert keys.encode((Access(7), Mode.ONE)) == msgspec.msgpack.encode([7, 1])
