@@ -269,8 +269,9 @@ class DictView(_MappingView):
         """Return the position of a flag that another version of Python has stored, or None."""
         elements = self._elements
         identity = key_identity(other_value(key)) if isinstance(key, int) else other_sort_key(key)
-        at = elements.rows.find(identity)
-        return at if at is not None and elements.key(elements.row(at)[0]) == key else None
+        if (at := elements.rows.find(identity)) is None:
+            return None
+        return at if type(elements.key(elements.row(at)[0])) is type(key) else None
 
     def _add(self, key: Any, value: Any) -> None:
         elements, cell = self._elements, key_identity(key)

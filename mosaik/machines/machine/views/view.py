@@ -168,7 +168,7 @@ class ContainerView:
         if (row := elements.rows.get(sort_key)) is None:
             if not isinstance(key, Flag) or (row := elements.rows.get(other_sort_key(key))) is None:
                 return None
-            return other_sort_key(key) if elements.key(row[0]) == key else None
+            return other_sort_key(key) if type(elements.key(row[0])) is type(key) else None
         if MEMBER[0] in sort_key:
             require_same_key(elements.key(row[0]), key)
         return sort_key

@@ -14,7 +14,8 @@ from mosaik.machines import Map
 from mosaik.machines.schema.spec import contents_of, structure_of
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.machine_spec import MachineSpec
-from tests.groups.upgrades.pythons.machines import Access, Mode
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades.pythons.machines import Access, Chat, Mode, Post, Reaction
 
 
 def test_spec_is_the_same_whichever_python_wrote_it():
@@ -62,3 +63,10 @@ def test_negative_flag_has_the_shape_and_the_key_of_its_masked_value():
     assert keys.encode((Access(7), Mode.ONE)) == msgspec.msgpack.encode([7, 1])
     for stored in [7, 3], [-1, -1]:
         assert keys.decode(msgspec.msgpack.encode(stored)) == (Access.ALL, Mode.BOTH)
+
+
+def test_negative_flag_and_its_masked_value_are_one_key():
+    harness = MachineHarness(Chat)
+    for key, access in enumerate([Access.ALL, Access(7)]):
+        harness.execute(Chat.post(key, Post(Reaction.ACCENT, access, Mode.ONE)))
+    assert harness.query(Chat.tallies(Access.ALL, Mode.ONE)) == [2, 2, 2, 4]
