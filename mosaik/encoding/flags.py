@@ -33,7 +33,8 @@ def stable_value(member: Enum) -> Any:
 def other_value(member: Flag) -> int:
     """Return the value that a flag has on the other version of Python, if it was declared as negative."""
     value: int = member.value
-    return stable_value(member) if value < 0 else value | ~masked_in(type(member), -1)
+    bits: int = masked_in(type(member), -1)
+    return value & bits if value < 0 else value | ~bits
 
 
 def negative_members(cls: Any) -> dict[int, Flag]:

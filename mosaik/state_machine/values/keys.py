@@ -12,7 +12,7 @@ import struct
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from enum import Enum, Flag
+from enum import Enum
 from math import floor, inf, isinf, isnan, nextafter
 from operator import is_
 from typing import Any, Final, Literal, get_args
@@ -109,7 +109,7 @@ def table_sort_key_of(key: Any) -> bytes:
     return _moment(key) if isinstance(key, datetime) else _decimal(key)
 
 
-def other_sort_key(key: Flag) -> bytes:
+def other_sort_key(key: Any) -> bytes:
     """Return the sort key that a negative flag has on the other version of Python; see `other_value`."""
     return (b"" if isinstance(key, int) else MEMBER) + sort_key_of(other_value(key))
 

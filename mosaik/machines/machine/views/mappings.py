@@ -265,7 +265,7 @@ class DictView(_MappingView):
             require_same_key(elements.key(elements.row(sort_key)[0]), key)
         return self._find_other(key) if sort_key is None and isinstance(key, Flag) else sort_key
 
-    def _find_other(self, key: Flag) -> Any:
+    def _find_other(self, key: Any) -> Any:
         """Return the position of a flag that another version of Python has stored, or None."""
         elements = self._elements
         identity = key_identity(other_value(key)) if isinstance(key, int) else other_sort_key(key)
