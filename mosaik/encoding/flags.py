@@ -7,7 +7,6 @@ are not negative. Schemas and group ids have the masked value on both versions.
 from collections.abc import Iterable
 from enum import Enum, Flag
 from functools import reduce
-from operator import or_
 from typing import Any
 
 
@@ -15,7 +14,7 @@ def masked(value: int, members: Iterable[Any]) -> int:
     """Return the value that Python 3.15 gives to a member of a flag whose members have these values."""
     if value >= 0:
         return value
-    return value & reduce(or_, (it for it in members if isinstance(it, int) and it > 0), 0)
+    return value & reduce(int.__or__, (it for it in members if isinstance(it, int) and it > 0), 0)
 
 
 def masked_in(cls: Any, value: Any) -> Any:
@@ -30,7 +29,7 @@ def stable_value(member: Enum) -> Any:
     return masked_in(type(member), member.value)
 
 
-def other_value(member: Flag) -> int:
+def other_value(member: Any) -> int:
     """Return the value that a flag has on the other version of Python, if it was declared as negative."""
     value: int = member.value
     bits: int = masked_in(type(member), -1)
@@ -59,8 +58,12 @@ def accept_masked_values(cls: Any) -> None:
     An alias of the value would not do, because msgspec caches the values that a class had at its first use.
     """
     members, missing = negative_members(cls), cls._missing_
+
+    def find(value: Any) -> Any:
+        return members[value] if type(value) is int and value in members else missing(value)
+
     try:
         for value in members:
             cls(value)
     except ValueError:
-        cls._missing_ = staticmethod(lambda it: members[it] if it in [*members] else missing(it))
+        cls._missing_ = staticmethod(find)

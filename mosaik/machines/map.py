@@ -13,6 +13,7 @@ from blake3 import blake3
 from mosaik.encoding.canonical import may_hold_set
 from mosaik.encoding.chunks import decode_items, encode_items, require_end
 from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.conversion import masking
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.schema import describe_shape
 from mosaik.encoding.type_info import find_unhashable, has_extensible_class
@@ -163,14 +164,14 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
     @overload
     def __init__(self, key: type[K], value: type[V]) -> None: ...  # pyright: ignore[reportOverlappingOverload]  # see above
     def __init__(self, key: Any, value: Any) -> None:
-        self._key: Any = key
-        self._value: Any = value
-        self._pair_type = _subscript(tuple, key, value)
         self._is_plain = key in _PLAIN and value in _PLAIN
         self._items: SegmentedDict[K, V] = SegmentedDict()
         try:
-            both = _subscript(dict, key, value)
-            require_round_trip(both)
+            require_round_trip(_subscript(dict, key, value))
+            self._key: Any = masking(key)
+            self._value: Any = masking(value)
+            self._pair_type = _subscript(tuple, self._key, self._value)
+            both = _subscript(dict, self._key, self._value)
             unhashable_part = find_unhashable(self._key)
             # A caller that modified a mutable result would change only this replica, so results are
             # copied. A round trip through the codec takes a fifth of the time of `deepcopy`.

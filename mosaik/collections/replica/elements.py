@@ -10,6 +10,7 @@ from msgspec import inspect
 
 from mosaik._util.causes import foreign_cause
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.conversion import masking
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.encoding.schema import describe_shape
@@ -59,7 +60,7 @@ class Elements(Generic[T]):
         try:
             require_round_trip(of)
             self._codec: Codec[T] = Codec(
-                of, remedy="Store large values elsewhere and keep a reference"
+                masking(of), remedy="Store large values elsewhere and keep a reference"
             )
         except (CodecError, TypeError) as error:
             raise ConfigError(f"a collection cannot hold {of!r}: {error}") from foreign_cause(error)
