@@ -14,7 +14,6 @@ from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
-from msgspec import inspect
 from msgspec.structs import astuple
 
 from mosaik._util.interruptions import reraise_interruption
@@ -24,20 +23,14 @@ from mosaik.encoding.records import (
     fields_of,
     is_attrs_class,
     is_default,
-    is_model,
     is_record,
     values_getter,
 )
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.size import ATOMS, SMALL_BYTES, PartsOf
 from mosaik.encoding.text_classes import has_text, to_text
-from mosaik.encoding.type_info import Record, class_of, members_of, type_info
 from mosaik.encoding.wire_type import EXTRA_FIELDS, allows_extra
 
-_SHORT: Final = (
-    *(inspect.NoneType, inspect.BoolType, inspect.IntType, inspect.FloatType, inspect.UUIDType),
-    *(inspect.EnumType, inspect.LiteralType, inspect.DateTimeType, inspect.DateType),
-)
 _BUFFER_SIZES: Final[dict[Any, PartsOf]] = {
     memoryview: attrgetter("nbytes"),
     msgspec.msgpack.Ext: lambda value: len(value.data),
@@ -46,36 +39,6 @@ _BUFFER_SIZES: Final[dict[Any, PartsOf]] = {
 _PART_BYTES: Final = 16
 #: Fewer records are taken apart one by one.
 _MANY: Final = 4
-
-
-def quick_estimates(of: Any) -> dict[type, Callable[[Any], int] | None]:
-    """Return faster forms of `estimate` for the usual classes of a type, or None for those that are small.
-
-    They trust that a field which is declared as a number or another short scalar holds one.
-    """
-    quick: dict[type, Any] = dict.fromkeys(ATOMS) | {str: len, bytes: len}
-    for record in members_of(type_info(of)):
-        if isinstance(record, Record) and not is_model(cls := class_of(record)):
-            names = [it.name for it in record.fields if not _is_short(it.type)]
-            quick[cls] = _estimate_of_fields(names) if names else None
-    return quick
-
-
-def _is_short(part: inspect.Type) -> bool:
-    return all(isinstance(it, _SHORT) for it in members_of(part))
-
-
-def _estimate_of_fields(names: list[str]) -> Callable[[Any], int]:
-    def estimate_fields(record: Any) -> int:
-        size = 0
-        for name in names:
-            if type(part := getattr(record, name, None)) is str or type(part) is bytes:
-                size += len(part)
-            elif type(part) not in ATOMS:
-                size += estimate(part)
-        return size
-
-    return estimate_fields
 
 
 def estimate(value: Any) -> int:

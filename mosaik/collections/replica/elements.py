@@ -2,11 +2,12 @@
 
 import math
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import datetime
 from types import UnionType
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from msgspec import inspect
+from msgspec import inspect, msgpack
 
 from mosaik._util.causes import foreign_cause
 from mosaik.encoding.codec import Codec
@@ -14,7 +15,7 @@ from mosaik.encoding.conversion import masking
 from mosaik.encoding.declared_types import require_round_trip
 from mosaik.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.encoding.schema import describe_shape
-from mosaik.encoding.size import too_large
+from mosaik.encoding.size import SMALL_BYTES, rough_size, too_large
 from mosaik.encoding.type_info import find_unhashable, type_info, walk
 from mosaik.errors import CodecError, ConfigError, InvalidRequest
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
@@ -96,6 +97,11 @@ class Elements(Generic[T]):
 
         A set's values are sorted, because a set's order depends on hashes.
         """
+        given: Any = values
+        is_plain = given.__class__ in (list, tuple) and {self._plain}.issuperset(map(type, given))
+        if is_plain and rough_size(given) <= SMALL_BYTES:
+            with suppress(OverflowError, UnicodeError):  # `encode` describes these.
+                return [*map(msgpack.encode, given)]
         encoded = one_write(map(self.encode, values), len)
         return sorted(encoded) if isinstance(values, set | frozenset) else encoded
 
