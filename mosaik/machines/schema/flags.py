@@ -8,11 +8,13 @@ that a node whose Python has another is refused.
 from collections.abc import Container as Tags
 from collections.abc import Mapping
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from mosaik.encoding.flags import masked
 from mosaik.machines.schema.model import Class, ClassKind, Container, Schema, Type, tag_of
 from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.machines.schema.wire import ShortSlot
 
 
 def with_masked_flags(schema: Schema, pinned: Tags[str] | None = None) -> Schema:
@@ -22,7 +24,32 @@ def with_masked_flags(schema: Schema, pinned: Tags[str] | None = None) -> Schema
         return schema
     pinned = pinned_flags(schema) if pinned is None else pinned
     changed = {tag: _masked_class(it, is_pinned=tag in pinned) for tag, it in flags.items()}
-    return replace(schema, classes=schema.classes | changed)
+
+    def slots(old: Mapping[str, ShortSlot]) -> dict[str, ShortSlot]:
+        return {key: _with_masked_default(it, flags) for key, it in old.items()}
+
+    classes = {
+        tag: replace(cls, wire=tuple(replace(it, fields=slots(it.fields)) for it in cls.wire))
+        for tag, cls in (schema.classes | changed).items()
+    }
+    calls = {name: replace(it, wire=slots(it.wire)) for name, it in schema.calls.items()}
+    return replace(schema, classes=classes, calls=calls)
+
+
+def _with_masked_default(slot: ShortSlot, flags: Mapping[str, Class]) -> ShortSlot:
+    # These are the first bytes of the signed integers in MessagePack.
+    if isinstance(slot, str) or not slot.default.startswith(("e", "f", "d0", "d1", "d2", "d3")):
+        return slot
+    values = [
+        int(value)
+        for tag in slot.enums.keys() & flags.keys()
+        for form in flags[tag].wire
+        for value in _masked(form.values).values()
+    ]
+    if not values:
+        return slot
+    default = masked(msgpack.decode(bytes.fromhex(slot.default)), values)
+    return replace(slot, default=msgpack.encode(default).hex())
 
 
 def pinned_flags(schema: Schema) -> set[str]:

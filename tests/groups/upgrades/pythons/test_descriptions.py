@@ -70,3 +70,19 @@ def test_negative_flag_and_its_masked_value_are_one_key():
     for key, access in enumerate([Access.ALL, Access(7)]):
         harness.execute(Chat.post(key, Post(Reaction.ACCENT, access, Mode.ONE)))
     assert harness.query(Chat.tallies(Access.ALL, Mode.ONE)) == [2, 2, 2, 4]
+
+
+def test_negative_default_of_a_call_is_the_same_as_its_masked_value():
+    def spec(everything, default):
+        form = {"values": {"A": "1", "B": "2", "D": "8", "ALL": everything}, "is_flag": True}
+        slots = {"access": {"enums": {"Access": ""}, "since": 2, "default": default}}
+        schema = {
+            "classes": {
+                "Access": {"kind": "flag", "wire": [form]},
+                "Grant": {"kind": "flag", "wire": [{"fields": slots}]},
+            },
+            "calls": {"grant": {"wire": slots}},
+        }
+        return contents_of(MachineSpec(contents=msgspec.json.encode({"schema": schema})))
+
+    assert spec("-1", "ff") == spec("11", "0b") != spec("11", "03")
