@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Generic, TypeVar, Unpack
 
-from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Elements, TypeOf
 from mosaik.collections.replica.table import Exchange, Put, Table
 from mosaik.network import Network
@@ -28,7 +28,7 @@ class CellReader(Collection[Table], Generic[T]):
     def __init__(
         self, network: Network, name: str, value_type: TypeOf[T], options: OpenOptions
     ) -> None:
-        self._values: Elements[T] = Elements(value_type)
+        self._values: Elements[T] = Elements(stored_type(value_type, options))
         super().__init__(network, name, options, Table, self._values.shape)
 
     def get(self) -> T | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
 from typing import Generic, TypeVar, Unpack, cast
 
-from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Elements, Keys, TypeOf, one_write
 from mosaik.collections.replica.table import Clear, Exchange, Put, PutMany, RemoveMany, Table
 from mosaik.network import Network
@@ -29,8 +29,8 @@ class DictReader(Collection[Table], Mapping[K, V], Generic[K, V]):
         value_type: TypeOf[V],
         options: OpenOptions,
     ) -> None:
-        self._keys: Keys[K] = Keys(key_type)
-        self._values: Elements[V] = Elements(value_type)
+        self._keys: Keys[K] = Keys(stored_type(key_type, options))
+        self._values: Elements[V] = Elements(stored_type(value_type, options))
         shapes = (self._keys.shape, self._values.shape)
         super().__init__(network, name, options, Table, *shapes, flaw=self._keys.flaw)
 

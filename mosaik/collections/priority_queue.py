@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar, Unpack
 
-from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica import queue
 from mosaik.collections.replica.elements import Elements, Keys, Priorities, TypeOf, one_write
 from mosaik.errors import ConfigError, InvalidRequest, OutOfRange
@@ -52,9 +52,9 @@ class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
     ) -> None:
         if capacity is not None and (type(capacity) is not int or capacity < 1):
             raise ConfigError(f"capacity must be a positive integer or None, not {capacity!r}")
-        self._priorities: Priorities[P] = Priorities(priority_type)
-        self._keys: Keys[K] = Keys(key_type)
-        self._values: Elements[V] = Elements(value_type)
+        self._priorities: Priorities[P] = Priorities(stored_type(priority_type, options))
+        self._keys: Keys[K] = Keys(stored_type(key_type, options))
+        self._values: Elements[V] = Elements(stored_type(value_type, options))
         create = partial(queue.Queue, self._priorities, capacity)
         shapes = (self._priorities.shape, self._keys.shape, self._values.shape)
         super().__init__(

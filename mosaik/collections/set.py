@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from typing import Final, Generic, TypeVar, Unpack
 
-from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Keys, TypeOf
 from mosaik.collections.replica.table import Clear, Put, PutMany, RemoveMany, Table
 from mosaik.network import Network
@@ -30,7 +30,7 @@ class SetReader(Collection[Table], AbstractSet[T], Generic[T]):
     def __init__(
         self, network: Network, name: str, value_type: TypeOf[T], options: OpenOptions
     ) -> None:
-        self._values: Keys[T] = Keys(value_type)
+        self._values: Keys[T] = Keys(stored_type(value_type, options))
         super().__init__(network, name, options, Table, self._values.shape, flaw=self._values.flaw)
 
     def __contains__(self, value: object) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Generic, TypeVar, Unpack, overload
 
-from mosaik.collections.base import Collection, OpenOptions
+from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Elements, TypeOf
 from mosaik.collections.replica.machine import Write
 from mosaik.collections.replica.vector import (
@@ -33,7 +33,7 @@ class VecReader(Collection[Vector], Sequence[T], Generic[T]):
     def __init__(
         self, network: Network, name: str, value_type: TypeOf[T], options: OpenOptions
     ) -> None:
-        self._values: Elements[T] = Elements(value_type)
+        self._values: Elements[T] = Elements(stored_type(value_type, options))
         super().__init__(network, name, options, Vector, self._values.shape)
 
     @overload

@@ -4,10 +4,24 @@ Python 3.14 gives that member the value -1. Python 3.15 *masks* it: it keeps onl
 are not negative. Schemas and group ids have the masked value on both versions.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from enum import Enum, Flag
 from functools import reduce
-from typing import Any
+from typing import Annotated, Any, Final
+
+_UNMASKED: Final = "mosaik.unmasked"
+_is_decoding: Final = ContextVar("mosaik.is_decoding", default=False)
+
+
+def unmasked(of: Any) -> Any:
+    """Mark a type so that its flags are described and encoded with the values of the running Python."""
+    return Annotated[of, _UNMASKED]
+
+
+def is_unmasked(of: Any) -> bool:
+    """Return True for a result of `unmasked`."""
+    return _UNMASKED in getattr(of, "__metadata__", ())
 
 
 def masked(value: int, members: Iterable[Any]) -> int:
@@ -67,3 +81,39 @@ def accept_masked_values(cls: Any) -> None:
             cls(value)
     except ValueError:
         cls._missing_ = staticmethod(find)
+
+
+def reading_negative(decode: Callable[[Any], Any], classes: Iterable[Any]) -> Callable[[Any], Any]:
+    """Return a decoder that reads a negative value of these enums as the member with its masked value.
+
+    If a flag's bits have a gap, Python 3.15 would refuse the value or fill the gap. msgspec asks the class,
+    and so does the operator ``~``, which must not change. So the class answers differently only in a decoder.
+    """
+    flags = [cls for cls in classes if issubclass(cls, Flag) and _has_gap(masked_in(cls, -1))]
+    if not flags:
+        return decode
+    for cls in flags:
+        if "_mosaik_reads_negative" not in vars(cls):
+            _find_negative_values(cls)
+
+    def read(encoded: Any) -> Any:
+        with _is_decoding.set(True):
+            return decode(encoded)
+
+    return read
+
+
+def _has_gap(bits: int) -> bool:
+    return bool(bits & (bits + 1))
+
+
+def _find_negative_values(cls: Any) -> None:
+    members = {stable_value(it): it for it in reversed(cls.__members__.values())}
+    missing = cls._missing_
+
+    def find(value: Any) -> Any:
+        is_negative = _is_decoding.get() and type(value) is int and value < 0
+        found = members.get(masked_in(cls, value)) if is_negative else None
+        return missing(value) if found is None else found
+
+    cls._missing_, cls._mosaik_reads_negative = staticmethod(find), True
