@@ -8,6 +8,7 @@ import pytest
 
 from mosaik import Since
 from mosaik.collections.replica.elements import Keys
+from mosaik.encoding.codec import Codec
 from mosaik.encoding.schema import describe_schema, describe_shape, is_same_schema
 from mosaik.encoding.stable_text import respelled, stable_repr
 from mosaik.machines import Map
@@ -86,3 +87,12 @@ def test_negative_default_of_a_call_is_the_same_as_its_masked_value():
         return contents_of(MachineSpec(contents=msgspec.json.encode({"schema": schema})))
 
     assert spec("-1", "ff") == spec("11", "0b") != spec("11", "03")
+
+
+@pytest.mark.parametrize("base", [enum.Flag, enum.IntFlag])
+def test_negative_value_of_a_flag_with_a_gap_is_read_as_its_member(base):
+    """The members have the values that Python 3.15 gives to ``~A`` and ``~0``."""
+    flag, unread = (base("Gap", {"A": 1, "B": 2, "D": 8, "NOT_A": 10, "ALL": 11}) for _ in range(2))
+    decoded = Codec(list[flag]).decode(msgspec.msgpack.encode([-1, -2, 11, 3]))
+    assert decoded == [flag.ALL, flag.NOT_A, flag.ALL, flag.A | flag.B]
+    assert (~flag.A).value == (~unread.A).value
