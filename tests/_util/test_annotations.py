@@ -21,6 +21,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.returned.rejections import rejection_fields
 from mosaik.machines.schema.constant_defaults import constant_default
 from mosaik.state_machine.values.copying import declared_types
+from mosaik.state_machine.values.shapes import UnsupportedValue
 from mosaik.storage import StorageURL
 from mosaik.storage.adapter.plugin import instance_url, opens_by_url
 from mosaik.storage.options import keywords_of, options_struct, parameters_of, read_options
@@ -393,6 +394,28 @@ def test_machine_with_a_sentinel_returns_a_frozendict(load: Load) -> None:
     harness = MachineHarness[Any](machine)
     results = [harness.execute(machine.put()), *harness.query(machine.get())]
     assert [*map(repr, results)] == ["frozendict({'a': 1})", "frozendict({'b': 2})"]
+
+
+SENTINEL = """
+MISSING = sentinel("MISSING")
+
+class M(Machine, name="m"):
+    rows: dict[int, Any] = {{}}
+
+    @command
+    def put(self, value: {}) -> None:
+        self.rows[1] = MISSING
+"""
+
+
+@needs_315
+def test_sentinel_is_neither_sent_nor_stored(load: Load) -> None:
+    remedy = "cannot be sent or stored; use None or a member of an enum"
+    with pytest.raises(ConfigError, match=f"the sentinel MISSING {remedy}"):
+        load(SENTINEL.format("int | MISSING"))
+    machine = load(SENTINEL.format("int")).M
+    with pytest.raises(UnsupportedValue, match=f"a sentinel {remedy}"):
+        MachineHarness[Any](machine).execute(machine.put(1))
 
 
 LAZY = """

@@ -1,6 +1,7 @@
 """Translations share their stand-ins, and that changes no refusal and no description."""
 
 import gc
+import json
 import weakref
 from collections import Counter, deque
 from collections.abc import Callable
@@ -10,7 +11,7 @@ from datetime import UTC, datetime
 from pathlib import PurePosixPath
 from threading import Event
 from types import GenericAlias
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypedDict
 from unittest import mock
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -22,7 +23,7 @@ from pydantic import BaseModel, ConfigDict, create_model
 from mosaik import Machine, Since, StoredAs, command
 from mosaik.encoding import wire_type as translation
 from mosaik.encoding.annotations import MAX_DEPTH
-from mosaik.encoding.codec import Codec, check_type
+from mosaik.encoding.codec import Codec, check_type, decode_json
 from mosaik.encoding.registered import CONVERTERS, Converter
 from mosaik.encoding.schema import describe_schema
 from mosaik.encoding.wire_type import extended, wire_type, without_tags
@@ -225,3 +226,30 @@ def test_wire_type_has_one_stand_in_for_a_class_that_two_threads_translated(
 
     one, other = wire_type(GenericAlias(tuple, (slow, fast))).__args__
     assert one.__annotations__["leaf"] is other.__annotations__["leaf"]
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+@pytest.mark.parametrize("kind", ["tag", "tag field", "dataclass", "TypedDict"])
+def test_name_beyond_ascii_is_decoded_before_it_was_ever_encoded(kind: str, as_json: bool) -> None:
+    name = f"größe{uuid4().hex}"
+    of: Any
+    if kind == "tag":
+        of, data = msgspec.defstruct("Box", [], tag=name), {"type": name}
+    elif kind == "tag field":
+        of = msgspec.defstruct("Box", [], tag="a", tag_field=name, forbid_unknown_fields=True)
+        data = {name: "a"}
+    elif kind == "dataclass":
+        of, data = make_dataclass("Box", [(name, str, "default")]), {name: "sent"}
+    else:
+        of, data = TypedDict("Box", {name: str}, total=False), {name: "sent"}
+    text = json.dumps(data).encode()  # msgspec must not see these very strings.
+    packed = msgspec.msgpack.encode(json.loads(text))
+    value = decode_json(text, of) if as_json else Codec(of).decode(packed)
+    assert msgspec.to_builtins(value) == data
+
+
+def test_type_parameter_with_constraints_is_told_to_take_a_bound() -> None:
+    def echo[T: (datetime, int)](value: T) -> None: ...
+
+    with pytest.raises(ConfigError, match=r"'value': the type parameter T has constraints.*bound"):
+        machine_taking(*echo.__type_params__)
