@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, Final
 
 import msgspec
@@ -20,6 +21,8 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.protocol.calls import command_codec
 from mosaik.state_machine.values import metering
+from mosaik.state_machine.values.key_order import KeyOrder
+from mosaik.state_machine.values.table import Table
 from tests.support.members import SERVING, Member, Members
 
 TEXT: Final = "x" * 200_000
@@ -78,6 +81,8 @@ async def publish(run: TaskRun, text: str) -> None:
 class Shop(Machine, name="shop", events=[Offer], tasks=[publish]):
     rows: dict[int, Any] = {}
     keys: set[tuple[int, str]] = set()
+    by_tuple: dict[tuple[str, ...], int] = {}
+    table: Table[tuple[str, ...], int] = Table()
     offer: Offer | None = None
     body: ClassVar[Local[list[Callable[[Any], Any]]]] = []
 
@@ -200,6 +205,32 @@ async def test_machine_adds_up_the_parts_of_a_command(shop: Member) -> None:
         "cannot schedule",
         16,
     )
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda it, key: it.by_tuple.update({key: 1}),
+        lambda it, key: it.by_tuple[key],
+        lambda it, key: it.keys.add(key),
+        lambda it, key: key in it.table,
+        lambda _, key: [*Table[Any, int]().range(start=key)],
+        lambda _, key: KeyOrder(frozenset([0]), frozenset(), is_tuple=True).sort_key(key),
+    ],
+    ids=["store", "look up", "set", "table", "bound", "index"],
+)
+@pytest.mark.slow
+async def test_huge_tuple_is_refused_as_a_key(shop: Member, use: Callable[[Any, Any], Any]) -> None:
+    flat, nested = (TEXT,) * MANY, ()
+    for _ in range(20):
+        nested = (*flat[:250], nested)
+    for key in flat, nested:
+        await fails(shop, partial(use, key=key), "a key takes more than 67,108,864 bytes", 192)
+
+
+@pytest.mark.slow
+async def test_huge_key_of_a_wrong_type_is_shown_by_its_start(shop: Member) -> None:
+    await fails(shop, lambda it: [*it.table.range(start=(1, *[TEXT] * MANY))], "does not fit", 16)
 
 
 async def test_what_a_command_discards_does_not_count(shop: Member) -> None:

@@ -15,12 +15,14 @@ is a tuple, None stays the lowest item, as in any `Table`. These bytes are part 
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from mosaik.encoding.size import MAX_BUILT_BYTES
 from mosaik.state_machine.values.keys import (
     END,
     INVERTED,
     KINDS,
     LAST_NONE,
     TUPLE,
+    key_too_large,
     parts_of,
     successor,
     table_sort_key_of,
@@ -47,7 +49,12 @@ class KeyOrder(NamedTuple):
             return self.field(0, key)
         if not isinstance(key, tuple):
             return table_sort_key_of(key)
-        return TUPLE + b"".join([self.field(at, it) for at, it in enumerate(fields)]) + END
+        pieces, room = [TUPLE], MAX_BUILT_BYTES
+        for at, field in enumerate(fields):
+            pieces.append(piece := self.field(at, field))
+            if (room := room - len(piece)) < 0:
+                raise key_too_large()
+        return b"".join(pieces) + END
 
     def field(self, at: int, value: Any) -> bytes:
         """Return the bytes that a value of the field at this position adds to a sort key."""

@@ -19,6 +19,7 @@ from copy import copy
 from decimal import Decimal
 from enum import Enum, Flag
 from operator import is_
+from reprlib import Repr
 from types import NoneType
 from typing import Any, Final, Literal, NamedTuple, get_args
 
@@ -152,7 +153,9 @@ class KeyType:
             return converted
         if not self._is_strict:
             return given
-        raise TypeError(f"{name}{given!r:.100} does not fit the type {self}; {self._remedy(given)}")
+        # The whole `repr` of a tuple that repeats a long text could take gigabytes.
+        shown = Repr(maxlevel=3, maxstring=100, maxlong=100, maxother=100).repr(given)
+        raise TypeError(f"{name}{shown:.100} does not fit the type {self}; {self._remedy(given)}")
 
     def _remedy(self, given: Any) -> str:
         if not self._tuples:

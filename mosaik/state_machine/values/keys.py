@@ -21,6 +21,8 @@ from uuid import UUID
 from mosaik.encoding.annotations import bare_type, class_in, union_members
 from mosaik.encoding.flags import other_value
 from mosaik.encoding.records import stored_member_name
+from mosaik.encoding.size import MAX_BUILT_BYTES
+from mosaik.errors import FrameTooLarge
 from mosaik.primitives.ids import Digest, PeerId
 
 #: Ends a text, a whole number or a tuple. It sorts before every kind.
@@ -76,15 +78,32 @@ class UnsupportedKey(TypeError):
     """A value cannot be used as a key, because it cannot be encoded as bytes that sort like it."""
 
 
-def sort_key_of(key: Any) -> bytes:
-    """Return the sort key of a dict's key or a set's item. Raise `TypeError` if it has none."""
+def key_too_large() -> FrameTooLarge:
+    """Return the error for a tuple whose sort key would exceed `MAX_BUILT_BYTES`."""
+    return FrameTooLarge(
+        f"a key takes more than {MAX_BUILT_BYTES:,} bytes, which is far too much for a log entry. "
+        "Use a short key, such as an id or a hash"
+    )
+
+
+def sort_key_of(key: Any, room: int = MAX_BUILT_BYTES) -> bytes:
+    """Return the sort key of a dict's key or a set's item. Raise `TypeError` if it has none.
+
+    A small tuple can refer to one long text many times, so its items raise `FrameTooLarge` as soon as they
+    exceed `room` bytes.
+    """
     parts: Any = key
     if isinstance(key, str):
         return _TEXT + key.encode(errors="surrogatepass").replace(END, _ESCAPED) + END
     if isinstance(key, int):
         return _whole(int(key)) + END
     if isinstance(key, tuple):
-        return TUPLE + b"".join(map(sort_key_of, parts)) + END
+        pieces = [TUPLE]
+        for part in parts:
+            pieces.append(piece := sort_key_of(part, room))
+            if (room := room - len(piece)) < 0:
+                raise key_too_large()
+        return b"".join(pieces) + END
     if isinstance(key, bytes):
         return _BYTES + key.replace(END, _ESCAPED) + END
     if isinstance(key, float) and not isnan(key):
@@ -92,7 +111,7 @@ def sort_key_of(key: Any) -> bytes:
     return _other(key)
 
 
-def table_sort_key_of(key: Any) -> bytes:
+def table_sort_key_of(key: Any, room: int = MAX_BUILT_BYTES) -> bytes:
     """Return the sort key of a `Table`'s key, which may also be a `datetime` or a `Decimal`."""
     parts: Any = key
     if type(key) is int and 0 <= key < 2**64:
@@ -103,7 +122,20 @@ def table_sort_key_of(key: Any) -> bytes:
     if type(key) is datetime:
         return _moment(key)
     if isinstance(key, tuple):
-        return TUPLE + b"".join(map(table_sort_key_of, parts)) + END
+        pieces = [TUPLE]
+        for part in parts:
+            # The commonest items take no call, which pays for the counting.
+            if type(part) is int and 0 <= part < 2**64:
+                size = (part.bit_length() + 7) // 8
+                piece = _STARTS[size] + part.to_bytes(size) + END
+            elif type(part) is str and part.isascii():
+                piece = _TEXT + part.encode().replace(END, _ESCAPED) + END
+            else:
+                piece = table_sort_key_of(part, room)
+            pieces.append(piece)
+            if (room := room - len(piece)) < 0:
+                raise key_too_large()
+        return b"".join(pieces) + END
     if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
         return sort_key_of(key)
     return _moment(key) if isinstance(key, datetime) else _decimal(key)
