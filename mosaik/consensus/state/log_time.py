@@ -122,9 +122,12 @@ class LogClock:
         """
         if now == self._now and wall_ms == self._wall_ms:
             return self.read(last_entry_ms)
-        clock = copy(self)
-        clock.tick(now, wall_ms)
-        return clock.read(last_entry_ms)
+        # The leader of a `Machine` peeks for each batch. Undoing the tick costs much less than a copy.
+        before = self._now, self._wall_ms, self._ms, self._elapsed_ms, self._advanced_ms
+        self.tick(now, wall_ms)
+        time_ms = self.read(last_entry_ms)
+        self._now, self._wall_ms, self._ms, self._elapsed_ms, self._advanced_ms = before
+        return time_ms
 
     def estimate(self, now: float, last_entry_ms: int) -> int:
         """Estimate the timestamp that a new entry would get at the monotonic time ``now``."""

@@ -244,6 +244,12 @@ def test_wall_clock_is_reported_each_time_that_it_drifts_beyond_the_tolerance() 
 def test_peek_gives_the_timestamp_of_the_next_step_and_changes_nothing() -> None:
     clock = follower()
     assert (clock.peek(5, at(900), 0), clock.read(0)) == (at(5), at(0))
+    clock.follow(at(60), first=False)  # The next tick takes such a jump into account.
+    before = vars(clock).copy()
+    time_ms = clock.peek(5, at(5), 0)
+    assert vars(clock) == before
+    clock.tick(5, at(5))
+    assert clock.read(0) == time_ms
 
 
 def test_suspension_before_log_time_has_started_is_not_taken_off_later() -> None:
