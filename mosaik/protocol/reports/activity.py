@@ -246,7 +246,10 @@ class CommandCounts:
         several commands. It maps such an entry's position to the names of its commands that succeeded.
         """
         start = self._advance(first, times_ms, len(outcomes))
-        for (name, outcome), number in Counter(filter(None, outcomes[start:])).items():
+        new = [*filter(None, outcomes[start:])]
+        # A `Counter` takes several times as long to build as a lone command takes to count.
+        numbers = Counter(new) if len(new) > 1 else dict.fromkeys(new, 1)
+        for (name, outcome), number in numbers.items():
             self._count(name, outcome, number)
         for at, names in packed.items():
             if at >= start:
