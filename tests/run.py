@@ -94,7 +94,7 @@ def running_pytest(
         command = [sys.executable, "-m", "pytest", "-q", "-rfEs", f"--junitxml={report}"]
         command += ["--durations=10", "--durations-min=3", "-m", markers, *arguments]
         if background:
-            command = ["nice", "-n", "19", *command, "-o", "faulthandler_timeout=5000"]
+            command = ["nice", "-n", "19", *command, "-o", "faulthandler_timeout=0"]
         stdout = output if background else None
         with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=stdout) as child:
             yield

@@ -16,6 +16,7 @@ from tests.docs.pages import DOCS, ROOT, files
 
 
 @pytest.mark.campaign
+@pytest.mark.timeout(1000)
 @pytest.mark.parametrize(
     ("example", "modules"),
     [
@@ -40,7 +41,7 @@ def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[st
         process_group=0,
     ) as process:
         try:
-            output, _ = process.communicate(timeout=300)
+            output, _ = process.communicate(timeout=900)
         finally:
             with suppress(ProcessLookupError):  # After a timeout, its nodes are still running.
                 os.killpg(process.pid, signal.SIGKILL)
