@@ -15,9 +15,10 @@ see `mosaik.replica.snapshots.rescue`.
 
 The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore be
 restored and continued from the log. Entries that a member still needs to catch up are not pruned, so that it
-does not need a second snapshot after the first. That protection has a limit of `MIN_HELD_BYTES` or more. A
-continuous backup protects entries in the same way, by a `LogHold` with a limit of its own. Both limits are
-lower if the disk has no room; see `mosaik.services.disk_room`.
+does not need a second snapshot after the first. Every voter keeps them, because it may become the leader.
+That protection has a limit of `MIN_HELD_BYTES` or more. A continuous backup protects entries in the same way,
+by a `LogHold` with a limit of its own. Both limits are lower if the disk has no room; see
+`mosaik.services.disk_room`.
 
 A machine whose log is slow to replay takes snapshots more often. The manager then retains more entries, so
 that its log is not shorter.

@@ -634,7 +634,7 @@ class SnapshotManager:
 
     @property
     def _retain_index(self) -> int:
-        """The lowest index that a connected member still needs from this leader, or 0."""
+        """The lowest index that a connected member still needs from this replica, or 0."""
         return self._port.core.retain_index if self._port.core is not None else 0
 
     def _submit(self, item: Compact | SnapshotReceived) -> None:

@@ -194,6 +194,54 @@ def leader_retains_entries_after_later_offers() -> None:
 
 
 @rule(
+    "every voter retains its entries for a connected member that is catching up, and for no other",
+    bug(
+        "only the leader does",
+        edits(follower.retain_index, "if core.is_voter else", "if core.is_leader else"),
+    ),
+    bug(
+        "they are retained for an absent member",
+        edits(follower.lagging_members, " and core.is_bonded(member.replica)", ""),
+    ),
+    bug(
+        "they are retained for ever",
+        edits(follower.lagging_members, " if at < core.log.snapshot_index", ""),
+    ),
+)
+def follower_retains_entries_for_lagging_member() -> None:
+    transcript = with_download()
+    do(transcript, "snapshot 2 prune=4", "submit 1 d e", "run 1")
+    assert consensus_of(transcript, 2).retain_index == 5
+    do(transcript, "unbond 2 3")
+    assert consensus_of(transcript, 2).retain_index == 0
+    do(transcript, "bond 2 3", "run 1")
+    assert consensus_of(transcript, 2).retain_index == 5
+    do(transcript, "download 3", "run 1")
+    assert consensus_of(transcript, 2).retain_index == 0
+
+
+@rule(
+    "a new leader retains the entries for a download that began under an earlier leader",
+    bug(
+        "it retains only those after its own offer",
+        edits(leader.become_leader, "lagged_at_election = True", "lagged_at_election = False"),
+    ),
+    bug(
+        "they are retained for ever",
+        edits(leader.on_append_entries_reply, "progress.lagged_at_election = False", "pass"),
+    ),
+)
+def new_leader_retains_entries_for_earlier_download() -> None:
+    transcript = with_download()
+    do(transcript, "submit 1 d e", "run 1", "snapshot 2 prune=4", "run 1", "transfer 1 2", "run 1")
+    assert view_of(transcript, 2).is_leader
+    assert [consensus_of(transcript, number).retain_index for number in (1, 2)] == [6, 5]
+    do(transcript, "download 3", "run 1")
+    assert core_of(transcript, 3).commit_index == 8
+    assert [consensus_of(transcript, number).retain_index for number in (1, 2)] == [0, 0]
+
+
+@rule(
     "a learner that is downloading is neither promoted nor removed as dead",
     bug(
         "it gets only offers, to which it does not reply",
