@@ -123,7 +123,6 @@ class Simulation:
             self._start_nodes()
             self._run_fault_phase()
             self.faults.stop()
-            self._office.may_block = False
             if self.scenario.recovers_under_load:
                 check_recovery_beside_clients(self.world)
             if self.scenario.coordination:

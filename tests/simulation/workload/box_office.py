@@ -95,8 +95,6 @@ class OfficeWorkload:
 
     def __init__(self, world: World) -> None:
         self.active = False
-        #: A command that blocks its leader causes an election, so it ends with the other faults.
-        self.may_block = True
         self._world: Final = world
         self._rng: Final = world.rng
         self._serial: Final = count(1)
@@ -182,10 +180,7 @@ class OfficeWorkload:
 
     def _draw_call(self, handle: _Handle) -> Call:
         rng, additions = self._rng, self._code(handle).release.additions
-        drawn = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()), k=2)
-        action, later = (
-            it if self.may_block or it is not Action.SLEEP else Action.SELL for it in drawn
-        )
+        action, later = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()), k=2)
         timer = later if rng.random() < _TIMER_RATE else None
         call = Call(next(self._serial), rng.randrange(_SEATS), action, timer)
         if Addition.COMMAND in additions and rng.random() < _ADDITION_RATE:
