@@ -6,16 +6,24 @@ from collections.abc import Iterable
 from itertools import islice
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
 from mosaik.machines import Counter
+from mosaik.primitives.access import Access
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.replica.sessions.session_table import SessionImage
 from mosaik.replica.snapshots import contents
 from mosaik.replica.snapshots.contents import Capture
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
+
+
+def test_snapshot_lists_revoked_names_in_the_same_order_in_every_process() -> None:
+    names = [f"caller {number:02}" for number in range(20)]
+    (chunk,) = contents.encode_rows([Access(frozenset(names))])
+    assert msgpack.decode(chunk) == [[3, names]]
 
 
 def test_capture_of_plain_bytes_is_refused_with_the_remedy() -> None:
