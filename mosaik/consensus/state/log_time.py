@@ -82,7 +82,7 @@ class LogClock:
         #: The lease clock minus the timers' clock at the last `check`, in seconds.
         self._lease_lead = inf
         #: The most that was added to ``_ms`` since the last tick, and may be part of the next one too.
-        self._advanced_ms = 0.0
+        self._advanced_ms: float = 0.0
 
     @property
     def step_due(self) -> float:
