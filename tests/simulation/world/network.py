@@ -16,6 +16,7 @@ from functools import partial
 from itertools import product
 from typing import Final, NamedTuple
 
+from mosaik._util.microtasks import microtasks_of
 from mosaik.errors import DialError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.replica.bonds.wire import PROTOCOL as BONDS
@@ -151,6 +152,7 @@ class SimLink(BaseLink):
         super().__init__(remote, protocol, initiator, binding)
         self._transport = transport
         self._network = transport.network
+        self._microtasks = microtasks_of(transport.loop)
         self._other_end: SimLink | None = None
         self._buffer: deque[bytes | _CloseFrame] = deque()
         #: The arrival time of the last in-order frame. The next one must not arrive earlier.
@@ -230,7 +232,8 @@ class SimLink(BaseLink):
 
     def deliver(self, item: bytes | _CloseFrame) -> None:
         """Pass a frame or a close notification from the other end to this process."""
-        self._transport.loop.deliver(partial(self._receive, item))
+        # As in `Connection.data_received`, the turn that a frame causes belongs to the same callback.
+        self._transport.loop.deliver(partial(self._microtasks.run, self._receive, item))
 
     def reset(self, *, died: bool) -> None:
         """Notify this end's process that the connection was reset."""
