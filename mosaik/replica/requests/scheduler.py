@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-A query on the loop cannot be interrupted, and a write needs 14 to 18 iterations of the loop, summed over the
+A query on the loop cannot be interrupted, and a write needs about 8 iterations of the loop, summed over the
 members. With a slow query in each iteration, the write would wait for all of them. So the groups of a loop
 share one `QueryScheduler`. Queries run without it until one is slow. From then on the loop is *contended*.
 
