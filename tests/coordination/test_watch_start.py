@@ -1,6 +1,7 @@
 """A watch without ``since`` gets all later changes of its handle, and no earlier change."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -134,8 +135,10 @@ def test_watch_that_begins_without_a_quorum_gets_the_first_later_change():
 async def test_watch_may_be_created_on_another_thread(members, open_handle, kind):
     member = await members.start(SERVING, machine=KeyValue)
     kv = KV(await open_handle(member, kind, KeyValue))
-    events = await asyncio.to_thread(kv.watch)
-    assert await kv.put("k", b"") == (await anext(events)).revision
+    # The loop gets no turn between the two calls, as after a `to_thread` whose thread was quick.
+    with ThreadPoolExecutor(1) as pool:
+        events = pool.submit(kv.watch).result()
+    assert await kv.put("k", b"") == (await asyncio.wait_for(anext(events), 30)).revision
 
 
 async def test_client_may_create_more_watches_than_it_may_await(members):
