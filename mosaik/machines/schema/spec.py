@@ -45,7 +45,7 @@ def with_defaults(spec: MachineSpec, defaults: EncodedDefaults) -> MachineSpec:
     """Return a copy of a spec that records these default values for attributes, fields and arguments."""
     if contents_of(spec).defaults == defaults:
         return spec
-    # The flags stay as they were written, because a member with mosaik 0.17 does not mask them.
+    # The flags stay as they were written, because an older member does not mask them.
     return with_contents(spec, replace(_decode(spec.contents or b"{}"), defaults=defaults))
 
 
