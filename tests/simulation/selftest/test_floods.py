@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import replace
 from itertools import count
 
@@ -17,12 +16,14 @@ _CALM = Scenario(floods=True, faults={}, clients=1, seconds=20.0, min_commands=0
 
 @pytest.mark.slow
 def test_floods_without_faults_reach_every_rule_of_overload() -> None:
-    counts = Counter[str]()
-    for seed in range(6):
+    # The rarest rule occurs in one seed of five, and any change to the library can move it to another.
+    missing = set(MIN_FLOOD_COVERAGE)
+    for seed in range(40):
         result = run_seed(seed, _CALM)
         assert not result.violation
-        counts += result.counts
-    assert [name for name in MIN_FLOOD_COVERAGE if not counts[name]] == []
+        if not (missing := {name for name in missing if not result.counts[name]}):
+            break
+    assert not missing
 
 
 def test_floods_change_nothing_else_that_a_seed_draws() -> None:
