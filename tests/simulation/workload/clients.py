@@ -61,6 +61,7 @@ class _Call(NamedTuple):
         min_index: The lowest index that a read may reflect. For a strong read this is the commit
             index at the time of the call, and for a weak read the node's applied index.
         commit_index: The commit index at the time of the call.
+        ahead: The commands outside a session that its process had in flight at that time.
     """
 
     client: int
@@ -71,6 +72,7 @@ class _Call(NamedTuple):
     commit_index: int
     weak: bool = False
     in_session: bool = False
+    ahead: Sequence[asyncio.Future[Any]] = ()
 
     @property
     def order(self) -> int:
@@ -102,8 +104,8 @@ class Clients:
         #: The value that each client last read for each key. Its next exchange expects that value.
         self._last_read: dict[tuple[int, str], int | None] = {}
         self._in_flight: dict[int, _Call] = {}
-        #: By process: the order of each failed command, and `last_order` at the time of the failure.
-        self._failures: dict[tuple[str, int], list[tuple[int, int]]] = defaultdict(list)
+        #: By process: its latest commands outside a session.
+        self._plain: dict[tuple[str, int], list[asyncio.Future[Any]]] = defaultdict(list)
 
     def start(self, clients: int) -> None:
         """Start the given number of clients."""
@@ -186,6 +188,9 @@ class Clients:
         request = ClientRequest(input_, self.last_order, operation_id)
         commit_index = len(self._world.ledger.cluster(node.cluster_id).committed)
         min_index = commit_index if isinstance(input_, Map.Get) and not weak else node.applied_index
+        # On a busy loop, a command ends long before its callback runs. So only its future can tell.
+        plain = self._plain[node.name, node.starts]
+        plain[:] = ahead = [each for each in plain if not each.done()]
 
         def invoke(group: Any) -> asyncio.Future[Any]:
             if isinstance(input_, Map.Get):
@@ -195,11 +200,19 @@ class Clients:
                 future = group.execute(input_, timeout=self._rng.choice(_TIMEOUTS))
             else:
                 group._require_writable()
-                future = group._requests.execute(input_)
+                plain.append(future := group._requests.execute(input_))
             return future
 
         call = _Call(
-            client, node, [request], node.cluster_id, min_index, commit_index, weak, in_session
+            client,
+            node,
+            [request],
+            node.cluster_id,
+            min_index,
+            commit_index,
+            weak,
+            in_session,
+            ahead,
         )
         self._start_call(call, invoke)
 
@@ -306,8 +319,6 @@ class Clients:
                 self._world.report_error(error, f"{call.requests} at {node.name}")
             self.require_result_kept(node, error)
             self._world.ledger.counts[f"error: {type(error).__name__}"] += 1
-            if not (call.is_read or call.in_session):
-                self._failures[node.name, node.starts].append((call.order, self.last_order))
             self.abandon(call.requests, rejected=isinstance(error, Offline | QueryOffline))
         elif call.weak:
             key, value = call.requests[0].input.key, future.result()
@@ -379,9 +390,9 @@ class Clients:
 
     def _require_no_gap(self, call: _Call) -> None:
         """Require that a command fails if it is in flight when an earlier one of its process fails."""
-        for failed_order, last_order in self._failures[call.node.name, call.node.starts]:
+        for error in (each.exception() for each in call.ahead if each.done()):
             self._world.ledger.require(
-                not failed_order < call.order <= last_order,
+                error is None or isinstance(error, VersionNotInForce),
                 Property.ACKNOWLEDGED,
                 f"{call.node.name} applied {call.requests}, which was queued behind a failed command",
             )
