@@ -96,17 +96,19 @@ async def execute(
     Files: The suffix selects the format: .csv, .tsv or .txt for CSV, .jsonl or .ndjson for JSON Lines,
     and .parquet. A text file is UTF-8, or UTF-16 with a byte order mark. A row may have up to 8 MiB of
     text and 100,000 values. A larger row of a CSV file stops even an import with --keep-going, because it
-    is not known where that row ends. So does a malformed row that spans several lines.
+    is not known where that row ends. So does a malformed row that spans several lines. A pipe is first
+    copied to a temporary file.
 
     Columns: A CSV file needs a header within its first 50 lines, and its separator is a comma, a
     semicolon or a tab. The import skips and counts a title above the header, empty rows and repetitions
-    of the header. In the names of columns, letter case, spaces, hyphens and underscores do not matter. An
+    of a header with several columns. In the name of a column, only the letters and digits matter. An
     argument or field that has no column gets its default. The column `_key` of an export is passed as the
     argument `key`, or is ignored if the command has no such argument.
 
     Cells: The declared type decides how a CSV cell is read. A str, UUID, URL, path or secret is the text,
     and a str keeps its spaces unless the header also has one after each separator. An enum or a Literal
-    is its value. A number has no unit, and a float may also be NaN, Infinity or -Infinity. A bool is
+    is its value. A number has no unit, and a float may also be NaN, Infinity or -Infinity. In every
+    format, an int may be written as 12.0, unless it is so large that a float may have lost digits. A bool is
     true, t, yes or 1, or false, f, no or 0, in upper or lower case. Bytes and registered types are
     Base64. A container, a record, Any, or a union of text and another type is JSON, in which text has
     quotes.
@@ -114,12 +116,18 @@ async def execute(
     Times: A date or a time is ISO 8601, or as PostgreSQL and spreadsheets write it, such as 14 Mar 2026
     2:30 PM. Its year has four digits, and no time zone is assumed. A timedelta is ISO 8601, such as
     PT90S. A fraction of 7 to 9 digits in a text is cut to microseconds, and the report counts the times
-    that lose a digit other than 0. Such a time in a Parquet column is refused. If a date or a number is
-    ambiguous, the import asks for --date-order or --decimal-mark.
+    that lose a digit other than 0. Such a time in a Parquet column is refused.
+
+    Readings: Before it sends anything, the import reads the whole file, also the rows that it skips. Each
+    column gets the decimal mark or the order of dates that fits all its cells, apart from those that fit
+    neither. So 12,50 makes 1.250 mean 1250, and 5/19/2006 makes 3/4/2012 a day in March. If both fit with
+    different values, or the cells contradict each other, the import sends nothing, and asks for
+    --decimal-mark or --date-order. Where commas separate the columns, 1.250 has its usual meaning.
 
     Null: As in PostgreSQL, an empty CSV cell is null, and `""` is the empty text. In every format, null
     becomes None if the type allows it, and otherwise the default. For a plain str in a CSV file, it
-    becomes the empty text.
+    becomes the empty text. For a number, a time or a bool, these words are null too: N/A, NA, n.a., #N/A,
+    <NA>, null, None and NaT, and NaN except for a float or a Decimal.
 
     Formulas: Unless you pass --raw, the import removes the first apostrophe of a CSV cell if apostrophes
     precede the start of a formula, as in `'=1+1`. It leaves `'t Hooft` as it is.

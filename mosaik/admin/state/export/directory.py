@@ -3,6 +3,7 @@
 The files are written under temporary names, and get their final names when all are complete.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -17,11 +18,13 @@ from mosaik._system.syncs import sync_file, sync_output_directory
 from mosaik._util.arrow import load_arrow
 from mosaik._util.given_paths import check_path
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
+from mosaik.admin.state.export.columns import Kind
 from mosaik.admin.state.export.formats import WRITERS, Writer, write_csv
 from mosaik.admin.state.export.table import Table
+from mosaik.encoding.tabular import KEY_COLUMN, json_scalar
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
 from mosaik.machines.machine.inspection.attributes import Attributes, unknown_attribute
-from mosaik.machines.machine.inspection.plain import Plain
+from mosaik.machines.machine.inspection.plain import Plain, json_text
 from mosaik.machines.machine.inspection.values import NoValue
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.machines.schema.model import Schema, tag_of
@@ -130,6 +133,12 @@ def _write_file(
         with progress(f"writing {label}", table.count) as advance:
             try:
                 is_complete = _attempt(file, table, write, advance)
+            except UnicodeEncodeError:
+                raise CodecError(
+                    f"{label} cannot be exported in this format: {_find_surrogate(table)} has a lone "
+                    "surrogate, such as half of an emoji, which UTF-8 cannot hold. Pass --format jsonl, "
+                    "or correct the text with `mosaik state set`"
+                ) from None
             except (RecursionError, ValueError) as error:
                 is_deep = isinstance(error, RecursionError)
                 reason = "a value contains itself or is nested too deeply" if is_deep else error
@@ -139,6 +148,18 @@ def _write_file(
                 ) from None
     file.flush()
     sync_file(file.fileno())
+
+
+def _find_surrogate(table: Table) -> str:
+    """Describe the first cell of text that has no UTF-8 form."""
+    for batch in table.batches():
+        for row in zip(*batch, strict=True):
+            for heading, cell in zip(table.headings, row, strict=True):
+                if heading.kind is Kind.TEXT and cell and re.search(r"[\ud800-\udfff]", cell):
+                    has_key = table.headings[0].name == KEY_COLUMN
+                    where = f" of the row {json_text(json_scalar(row[0])):.200}" * has_key
+                    return f"the column {heading.name!r}{where}"
+    return "the name of a column"
 
 
 def _attempt(file: BinaryIO, table: Table, write: Writer, advance: ProgressCallback) -> bool:

@@ -124,7 +124,11 @@ def _write_jsonl(file: BinaryIO, headings: list[Heading], batches: Batches) -> N
     encoder = msgspec.json.Encoder()
     for batch in batches:
         rows = zip(*map(_json_values, headings, batch, strict=False), strict=True)
-        file.write(encoder.encode_lines([dict(zip(names, row, strict=True)) for row in rows]))
+        objects = [dict(zip(names, row, strict=True)) for row in rows]
+        try:
+            file.write(encoder.encode_lines(objects))
+        except UnicodeEncodeError:
+            file.write("".join(f"{json_text(each)}\n" for each in objects).encode())
 
 
 def _json_values(heading: Heading, values: list[Any]) -> Iterable[Any]:

@@ -9,6 +9,16 @@ from click.core import ParameterSource
 
 from mosaik.cli.encoding_option import encoding_option
 
+
+def _split_columns(
+    _context: click.Context, _option: object, texts: tuple[str, ...]
+) -> tuple[tuple[str, str], ...]:
+    parts = [text.rpartition("=") for text in texts]
+    if not all(sign and argument.strip() for _, sign, argument in parts):
+        raise click.BadParameter("name the column and then its argument, as in 'Unit Price=price'")
+    return tuple((column, argument.strip()) for column, _, argument in parts)
+
+
 _OPTIONS: Final = (
     click.option(
         "--rows",
@@ -27,7 +37,7 @@ _OPTIONS: Final = (
     click.option(
         "--decimal-mark",
         type=click.Choice(["point", "comma"]),
-        help="What precedes a fraction. The other mark then separates thousands.",
+        help="What precedes a fraction, in all columns. The other mark separates thousands.",
     ),
     click.option(
         "--date-order",
@@ -35,7 +45,17 @@ _OPTIONS: Final = (
         help="Whether 01/02/2026 has its day or its month first.",
     ),
     click.option(
+        "--column",
+        metavar="NAME=ARGUMENT",
+        multiple=True,
+        callback=_split_columns,
+        help="Pass the column NAME as this argument or field; repeatable.",
+    ),
+    click.option(
         "--ignore-column", metavar="NAME", multiple=True, help="Leave out a column; repeatable."
+    ),
+    click.option(
+        "--keep-asterisks", is_flag=True, help="Accept ten asterisks, which may be a masked secret."
     ),
     click.option("--raw", is_flag=True, help="Keep an apostrophe before a formula in a CSV file."),
 )

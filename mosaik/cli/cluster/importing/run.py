@@ -18,22 +18,19 @@ from mosaik.cli.cluster.connection import Exit, status_of
 from mosaik.cli.cluster.importing.commands import ColumnError, CommandBuilder
 from mosaik.cli.cluster.importing.files import format_of
 from mosaik.cli.cluster.importing.files.base import RowFile, UnreadableFile
+from mosaik.cli.cluster.importing.survey import open_seekable, survey
 from mosaik.cli.echo import echo
 from mosaik.cli.output import ProgressBar, format_count, print_warning, progress_bar
 from mosaik.client import Client
 from mosaik.errors import ERROR_RESULTS, ConfigError, ImportStopped, Rejected
 from mosaik.machines import StateMachine
 from mosaik.protocol.calls.cells.dialect import Dialect
+from mosaik.protocol.calls.cells.notation import Place
 from mosaik.protocol.calls.command_codec import CommandCodec
 from mosaik.protocol.calls.importing import describe_outcome
 
-#: The number of a row, and its position in the file.
-type _Place = tuple[int, int]
-
 #: After this many rows that it does not send, the import lets the event loop run.
 _ROWS_PER_TURN: Final = 256
-#: The options that change how a cell is read, each with such a cell.
-_READING_OPTIONS: Final = {"--decimal-mark": "1.500 or 1,500", "--date-order": "01/02/2026"}
 
 
 class _Outcome(NamedTuple):
@@ -41,8 +38,8 @@ class _Outcome(NamedTuple):
 
     applied: int
     skip: int
-    failed: dict[_Place, Exception]
-    in_doubt: list[_Place]
+    failed: dict[Place, Exception]
+    in_doubt: list[Place]
 
 
 async def import_file(
@@ -64,9 +61,14 @@ async def import_file(
     builder = CommandBuilder(name, call, dialect, is_text=reader.is_text)
     # The client would stop at a command that it cannot encode, such as one that is too large.
     check = CommandCodec(machine).encode_checked if dry_run or keep_going else None
-    with path.open("rb") as file:
+    async with open_seekable(path) as file:
         rows = reader(file, builder, dialect)
-        importing = _FileImport(path, rows, builder, check, skip, as_json=as_json)
+        length = rows.length()
+        doubts = await survey(reader(file, builder, dialect), builder, length)
+        file.seek(0)
+        importing = _FileImport(path, rows, length, builder, check, skip, as_json=as_json)
+        if doubts:
+            return importing.refuse(doubts)
         return await (importing.check() if dry_run else importing.run(client, timeout))
 
 
@@ -77,6 +79,7 @@ class _FileImport:
         self,
         path: Path,
         file: RowFile,
+        length: int,
         builder: CommandBuilder,
         check: Callable[[Any], object] | None,
         skip: int,
@@ -85,6 +88,7 @@ class _FileImport:
     ) -> None:
         self._path = path
         self._file = file
+        self._length = length
         self._builder = builder
         self._check = check
         self._skip = skip
@@ -93,13 +97,22 @@ class _FileImport:
         self._read = self._invalid = self._rejected = 0
         #: The number of commands that are finished, and the place of the last one.
         self._passed = 0
-        self._passed_place: _Place = (skip, 0)
+        self._passed_place: Place = (skip, 0)
         #: The place of each later command that has been built. A report can name only these.
-        self._places: list[_Place] = []
-        #: The options that an error has named, of those that change how a cell is read.
-        self._doubted: set[str] = set()
+        self._places: list[Place] = []
         #: What a dry run has found, if its report is to list that.
-        self._found: dict[_Place, Exception] | None = None
+        self._found: dict[Place, Exception] | None = None
+
+    def refuse(self, doubts: list[tuple[Place, ValueError]]) -> int:
+        """Print why some columns have no reading, and return the exit status."""
+        failed: dict[Place, Exception] = {}
+        for place, error in doubts:
+            print_warning(self._describe(place, error))
+            failed[place] = ValueError(f"{failed[place]}. {error}") if place in failed else error
+        print_warning("No row was sent")
+        if self._as_json:
+            self._print_json(_Outcome(0, self._skip, failed, []))
+        return Exit.FAILED
 
     async def run(self, client: Client[Any, Any, Any], timeout: float) -> int:
         """Apply the rows, print the outcome, and return the exit status."""
@@ -109,7 +122,7 @@ class _FileImport:
             bar.print(f"mosaik: {self._describe(self._place(number), error)}")
 
         try:
-            with progress_bar("importing", self._file.length(), f"{self._file.unit}s") as bar:
+            with progress_bar("importing", self._length, f"{self._file.unit}s") as bar:
                 async with aclosing(self._commands(bar)) as commands:
                     applied = await client.execute_each(
                         commands,
@@ -124,19 +137,17 @@ class _FileImport:
             if isinstance(interruption.__cause__, ImportStopped):
                 self._print_stop(interruption.__cause__)
             raise
-        if applied:
-            self._warn_of_readings()
         return self._finish(
             f"{format_count(applied, 'row')} applied", _Outcome(applied, self._read, {}, [])
         )
 
     async def check(self) -> int:
         """Validate the rows, print the outcome, and return the exit status."""
-        found: dict[_Place, Exception] = {}
+        found: dict[Place, Exception] = {}
         self._found = found if self._as_json else None
         is_complete = True
         try:
-            with progress_bar("checking", self._file.length(), f"{self._file.unit}s") as bar:
+            with progress_bar("checking", self._length, f"{self._file.unit}s") as bar:
                 async for _ in self._commands(bar):
                     self._pass(bar, 1)
                     if self._passed % _ROWS_PER_TURN == 0:
@@ -171,7 +182,7 @@ class _FileImport:
             if (unsent := unsent + 1) % _ROWS_PER_TURN == 0:
                 await asyncio.sleep(0)
 
-    def _build(self) -> Iterator[tuple[_Place, Any]]:
+    def _build(self) -> Iterator[tuple[Place, Any]]:
         """Yield the place of each row, with its command, its error if it may pass, or None if skipped."""
         file, build, check = self._file, self._builder.build, self._check
         for number, row in enumerate(file.rows(), 1):
@@ -184,7 +195,6 @@ class _FileImport:
                     if check is not None:
                         check(command)
                 except Exception as error:  # A validator may raise anything.
-                    self._doubted.update(it for it in _READING_OPTIONS if it in str(error))
                     if check is None or (isinstance(error, ColumnError) and file.has_header):
                         raise
                     command = error
@@ -206,14 +216,14 @@ class _FileImport:
         self._passed += count
         del self._places[:count]
 
-    def _place(self, number: int) -> _Place:
+    def _place(self, number: int) -> Place:
         """Return the place of the row that has given the command with this number, or has failed to."""
         at = number - self._passed - 1
         if at < 0:
             return self._passed_place
         return self._places[at] if at < len(self._places) else (self._read + 1, self._file.position)
 
-    def _describe(self, place: _Place, error: BaseException) -> str:
+    def _describe(self, place: Place, error: BaseException) -> str:
         row, position = place
         where = f"line {position} (row {row})" if self._file.unit == "line" else f"row {row}"
         return printable(f"{self._path}, {where}: {_text_of(error)}")
@@ -233,7 +243,7 @@ class _FileImport:
             skipped = [format_count(count, what) for what, count in self._file.skipped.items()]
             if skipped:
                 text += f"; skipped {', '.join(skipped)}"
-            if cut := self._builder.findings.cut_times:
+            if cut := self._builder.cut_times:
                 text += f"; cut {format_count(cut, 'timestamp')} to microseconds"
             echo(text)
         return Exit.FAILED if self._invalid or self._rejected else Exit.OK
@@ -268,28 +278,11 @@ class _FileImport:
             print_warning("The invalid and rejected rows that are named above were left out")
         elif rows and isinstance(cause, ValueError):
             print_warning("--dry-run lists all invalid rows, and --keep-going leaves them out")
-        if skip:
-            self._warn_of_readings()
-            if self._builder.findings.cut_times:
-                print_warning("Timestamps were cut to microseconds")
-
-    def _warn_of_readings(self) -> None:
-        """Say how the applied rows were read, if an error suggests reading the others in another way."""
-        dialect = self._builder.dialect
-        assumed = None if self._builder.findings.has_semicolons else "point"
-        used = {
-            "--decimal-mark": dialect.decimal_mark or assumed,
-            "--date-order": dialect.date_order,
-        }
-        for option in sorted(self._doubted):
-            if used[option]:
-                print_warning(
-                    f"The applied rows were read as with {option} {used[option]}. If that is wrong, "
-                    f"correct those that have a value such as {_READING_OPTIONS[option]}"
-                )
+        if skip and self._builder.cut_times:
+            print_warning("Timestamps were cut to microseconds")
 
     def _print_json(self, outcome: _Outcome, **more: int) -> None:
-        def fields(place: _Place) -> dict[str, Any]:
+        def fields(place: Place) -> dict[str, Any]:
             return {"row": place[0], self._file.unit: place[1]}
 
         report = {
@@ -298,7 +291,7 @@ class _FileImport:
             "invalid": self._invalid,
             "rejected": self._rejected,
             "without_data": self._file.skipped.total(),
-            "cut_times": self._builder.findings.cut_times,
+            "cut_times": self._builder.cut_times,
             "skip": outcome.skip,
             "failed": [fields(at) | {"error": _text_of(it)} for at, it in outcome.failed.items()],
             "in_doubt": [*map(fields, outcome.in_doubt)],

@@ -4,6 +4,7 @@ A `Type` is a union: a tuple of the alternatives that the log records for a valu
 is for people instead: it names every class, and shows an enum's member by its name.
 """
 
+import json
 from collections.abc import Iterable
 from itertools import repeat
 from typing import Any, Final
@@ -28,7 +29,10 @@ from mosaik.primitives.ids import Digest
 
 def json_text(value: Any) -> str:
     """Return the JSON text of a value that `Plain.json` has converted to JSON types."""
-    return msgspec.json.encode(value).decode()
+    try:
+        return msgspec.json.encode(value).decode()
+    except UnicodeEncodeError:  # A lone surrogate has no UTF-8 form, but JSON can escape it.
+        return json.dumps(value, separators=(",", ":"))
 
 
 class Plain:

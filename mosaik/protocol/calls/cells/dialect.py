@@ -11,5 +11,7 @@ class Dialect:
     encoding: str = "utf-8"
     decimal_mark: Literal["point", "comma"] | None = None
     date_order: Literal["dmy", "mdy"] | None = None
+    column: tuple[tuple[str, str], ...] = ()
     ignore_column: tuple[str, ...] = ()
+    keep_asterisks: bool = False
     raw: bool = False

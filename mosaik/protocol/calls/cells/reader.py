@@ -2,13 +2,14 @@
 
 Each cell is converted to JSON, and is then decoded like an argument of ``mosaik execute``. The declared type
 alone decides how the text of a CSV cell becomes JSON, so "007" is never a number in one row and a text in the
-next. A text that does not decode is tried once more, in the spelling that JSON has for that type.
+next. A cell that does not decode is tried once more, in the spelling that JSON has for that type. For numbers
+and dates, that spelling follows from the `Notation` of the whole column.
 """
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
-from datetime import date, datetime, time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
@@ -26,15 +27,16 @@ from mosaik.encoding.text_form import is_textual
 from mosaik.encoding.wire_type import extended, validated_class
 from mosaik.primitives.ids import Digest
 from mosaik.protocol.calls.cells.dialect import Dialect
-from mosaik.protocol.calls.cells.findings import Findings
 from mosaik.protocol.calls.cells.fractions import FINE_FRACTION, cut_fractions, is_clock
 from mosaik.protocol.calls.cells.limits import check_json
-from mosaik.protocol.calls.cells.spellings import (
-    has_two_readings,
-    respell_date,
-    respell_number,
-    respell_time,
+from mosaik.protocol.calls.cells.notation import (
+    MAX_RESPELLED,
+    DateNotation,
+    Notation,
+    NumberNotation,
+    Place,
 )
+from mosaik.protocol.calls.cells.spellings import respell_time
 
 #: What an empty cell gives if the argument or field should get its default.
 OMITTED: Final = object()
@@ -48,8 +50,13 @@ _OTHER_BOOLEANS: Final = {
     **dict.fromkeys(("f", "no", "0"), "false"),
 }
 _SIMPLE_TYPES: Final = {of: cls for cls in (str, int, float, bool) for of in (cls, cls | None)}
-#: No number or time is longer, and the patterns for them could take long.
-_MAX_RESPELLED: Final = 1000
+#: How R, pandas, spreadsheets and databases write that a value is missing, and the types in which they count.
+#: A dash is not among them, because it means zero in accounts.
+_MISSING: Final = {"n/a", "na", "n.a.", "#n/a", "<na>", "null", "none", "nan", "nat"}
+_MAY_BE_MISSING: Final = {int, float, Decimal, bool, date, datetime, time, timedelta}
+#: From here on, a float stands for several whole numbers.
+_INEXACT: Final = 2**53
+_whole_float: Final = re.compile(rb"(-?\d{1,1000})\.0+").fullmatch
 _ARRAY: Final = 'as a JSON array, such as ["a", "b"] or [1, 2]'
 #: How to write a value, by the start of msgspec's error for it.
 _FORMS: Final = {
@@ -76,7 +83,12 @@ class CellReader:
     """Converts the cells of one column to the type ``of``.
 
     ``is_optional`` says that the field has a default, which an empty cell may get. ``is_text`` says that the
-    file writes every type as text, as CSV does. All columns of a file share its ``findings``.
+    file writes every type as text, as CSV does.
+
+    Attributes:
+        is_numeric: Whether all values are numbers.
+        notation: How the column writes its numbers or dates, if it has such.
+        cut_times: How many times have lost a digit other than 0.
     """
 
     def __init__(
@@ -86,7 +98,6 @@ class CellReader:
         is_optional: bool,
         is_text: bool,
         dialect: Dialect = _STANDARD,
-        findings: Findings | None = None,
     ) -> None:
         if get_origin(of) in (Required, NotRequired):
             is_optional = get_origin(of) is NotRequired
@@ -94,8 +105,8 @@ class CellReader:
         self._decode = json_decoder(extended(of), construct=True)
         self._is_optional = is_optional
         self._is_text = is_text
-        self._dialect = dialect
-        self._findings = findings or Findings()
+        self._refuses_mask = not dialect.keep_asterisks
+        self.cut_times = 0
         self._of = of
         self._simple_class = next((cls for it, cls in _SIMPLE_TYPES.items() if it == of), None)
         classes = {*_classes_of(of)}
@@ -104,16 +115,32 @@ class CellReader:
         self._takes_only_text = all(map(_is_text_in_json, self._classes))
         self._takes_only_numbers = float in classes and self._classes <= {int, float}
         self._takes_any_text = str in map(class_in, union_members(of)) and self._takes_only_text
-        self._is_numeric = bool(self._classes) and self._classes <= {int, float, Decimal}
-        #: Then 1.234 decodes, but as the wrong number.
-        self._has_decimal_comma = self._is_numeric and dialect.decimal_mark == "comma"
-        self._assumes_point = (
-            self._is_numeric and not dialect.decimal_mark and self._classes != {int}
-        )
+        self.is_numeric = bool(self._classes) and self._classes <= {int, float, Decimal}
+        self.notation: Notation | None = None
+        if self.is_numeric and (is_text or self._takes_only_text):
+            self.notation = NumberNotation(dialect.decimal_mark, is_whole=self._classes == {int})
+        elif self._classes in ({date}, {datetime}):
+            self.notation = DateNotation(dialect.date_order, has_time=datetime in classes)
         parts = [part for _, part in annotations_within(of)]
         self._has_clock = any(map(is_clock, [of, *parts]))
         within = map(class_in, parts)
         self._has_excluded = any(map(excluded_fields, filter(is_model, within)))
+
+    @property
+    def _has_decimal_comma(self) -> bool:
+        """Whether 1.234 would decode as the wrong number."""
+        return self.notation is not None and self.notation.reading == "comma"
+
+    @property
+    def needs_votes(self) -> bool:
+        """Whether the column has a notation whose reading is still open."""
+        return self.notation is not None and self.notation.reading is None
+
+    def vote(self, cells: Sequence[Any], places: Sequence[Place], *, has_commas: bool) -> None:
+        """Let some cells vote on the `notation`; see `Notation.count`."""
+        assert self.notation is not None
+        texts = [it or "" for it in (cells if self._is_text else map(self._text_in, cells))]
+        self.notation.count(texts, places, has_commas=has_commas)
 
     def specialized(self) -> Callable[[Any], Any]:
         """Return a function that equals `read`, but is faster for the usual cells of a simple type."""
@@ -134,8 +161,6 @@ class CellReader:
                     return read(cell)
             return value if value.__class__ is cls and value != MASK else read(cell)
 
-        if self._assumes_point and self._findings.has_semicolons:
-            return lambda cell: read(cell) if cell and has_two_readings(cell) else read_simple(cell)
         return read_simple
 
     def _read_timestamp(self, cell: Any) -> Any:
@@ -151,19 +176,17 @@ class CellReader:
         """Return the value of a cell, or `OMITTED` if the field gets its default. Raises `ValueError`."""
         if cell is None:
             return self._read_empty()
-        if self._assumes_point and self._findings.has_semicolons and has_two_readings(cell):
-            raise ValueError(
-                "in a file with semicolons, the point may separate thousands; say so with "
-                "--decimal-mark comma, or pass --decimal-mark point if it precedes a fraction"
-            )
         if self._has_decimal_comma and (text := self._text_in(cell)) is not None:
             return self._read_respelled(text)
+        encoded = self._as_json(cell)
         try:
-            return self._read_json(self._as_json(cell))
+            return self._read_json(encoded)
         except ValueError:
-            if self._takes_any_text or (text := self._text_in(cell)) is None:
+            if self._takes_any_text:
                 raise
-        return self._read_respelled(text)
+            if (text := self._text_in(cell)) is not None:
+                return self._read_respelled(text)
+            return self._read_loosely(encoded)
 
     def _text_in(self, cell: Any) -> str | None:
         """Return the text of a cell, unless it has none or the file should have had another type there."""
@@ -172,29 +195,42 @@ class CellReader:
         return cell if isinstance(cell, str) and (self._is_text or self._takes_only_text) else None
 
     def _read_respelled(self, text: str) -> Any:
-        classes, dialect = self._classes, self._dialect
         if not (text := text.strip()) and self._is_text:
             return self._read_empty()
-        if len(text) > _MAX_RESPELLED:
+        if len(text) > MAX_RESPELLED:
             return self._read_json(self._as_json(text))
-        if self._is_numeric:
-            text = respell_number(text, dialect.decimal_mark, is_whole=classes == {int})
-        elif classes == {bool}:
+        if self.notation is not None:
+            text = self.notation.respell(text)
+        elif self._classes == {bool}:
             text = _OTHER_BOOLEANS.get(text.lower(), text)
-        elif classes == {time}:
+        elif self._classes == {time}:
             text = respell_time(text)
-        elif classes in ({date}, {datetime}):
-            text = respell_date(
-                text, dialect.date_order, self._findings, has_time=datetime in classes
+        return self._read_loosely(self._as_json(text))
+
+    def _read_loosely(self, encoded: bytes) -> Any:
+        """Like `_read_json`, but also take a whole float for an int, and a word for a missing value."""
+        whole = _whole_float(encoded) if self._classes == {int} else None
+        if whole and abs(int(whole[1])) >= _INEXACT:
+            raise ValueError(
+                "so large a number may have lost digits as a float; save the column as integers"
             )
-        return self._read_json(self._as_json(text))
+        try:
+            return self._read_json(whole[1] if whole else encoded)
+        except ValueError:
+            word = encoded.strip(b'" ').lower().decode("latin-1")
+            if word not in _MISSING or not self._classes <= _MAY_BE_MISSING:
+                raise
+        return self._read_empty()
 
     def _read_json(self, encoded: bytes) -> Any:
         if encoded == b"null":
             return self._read_empty()
         # The type does not matter: the command may take a `str`, and make a secret of it.
-        if _MASK_IN_JSON in encoded or encoded == _BARE_MASK:
-            raise ValueError("an export has masked this secret; put the real one in its place")
+        if self._refuses_mask and (_MASK_IN_JSON in encoded or encoded == _BARE_MASK):
+            raise ValueError(
+                "this may be a secret that an export has masked; put the real one in its place, or pass "
+                "--keep-asterisks if it is ordinary text"
+            )
         if self._takes_only_numbers and encoded in _NOT_FINITE:
             return _NOT_FINITE[encoded]
         check_json(encoded)
@@ -213,7 +249,7 @@ class CellReader:
         except msgspec.DecodeError:
             names = " or ".join(sorted(getattr(it, "__name__", "a value") for it in self._classes))
             form = 'as in JSON, such as 12, 0.5, true, [1, 2] or "text"'
-            if self._is_numeric:
+            if self.is_numeric:
                 form = "in digits and without a unit, such as 12 or -3"
             elif self._classes == {bool}:
                 form = "as true or false"
@@ -222,8 +258,7 @@ class CellReader:
             raise ValueError(f"expected {names}, written {form}") from None
         if self._has_excluded:
             _require_excluded_fields(value)
-        if cut:
-            self._findings.cut_times += cut
+        self.cut_times += cut
         return value
 
     def read_extra(self, cell: Any) -> Any:
@@ -242,7 +277,7 @@ class CellReader:
         if self._is_optional:
             return OMITTED
         raise ValueError(
-            "the cell is empty, but its type has neither None nor a default; fill it in"
+            "the value is missing, but its type has neither None nor a default; fill it in"
         )
 
     def _as_json(self, cell: Any) -> bytes:

@@ -1,5 +1,6 @@
 """Reads a file as an import does, without a group."""
 
+import asyncio
 from dataclasses import dataclass, make_dataclass
 from io import BytesIO
 from pathlib import Path
@@ -7,6 +8,7 @@ from typing import NamedTuple
 
 from mosaik.cli.cluster.importing.commands import CommandBuilder
 from mosaik.cli.cluster.importing.files import format_of
+from mosaik.cli.cluster.importing.survey import survey
 from mosaik.protocol.calls.cells.dialect import Dialect
 
 
@@ -24,6 +26,8 @@ def open_rows(content, *arguments, suffix="csv", **options):
     reader, dialect = format_of(Path(f"a.{suffix}")), Dialect(**options)
     call = make_dataclass("Call", arguments)
     builder = CommandBuilder("call", call, dialect, is_text=reader.is_text)
+    for _, error in asyncio.run(survey(reader(BytesIO(content), builder, dialect), builder, 0)):
+        raise error
     return reader(BytesIO(content), builder, dialect), builder
 
 

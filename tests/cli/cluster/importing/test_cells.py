@@ -9,6 +9,7 @@ from typing import Literal, NotRequired, TypedDict
 import pydantic
 import pytest
 
+from mosaik import ConfigError
 from tests.cli.cluster.importing.reading import Dog, Point, open_rows, read
 
 at = datetime.fromisoformat
@@ -71,6 +72,16 @@ def test_csv_cells_are_read_by_the_declared_types(content, arguments, expected):
         ("1.500", float, {"decimal_mark": "comma"}, 1500),
         ("-1\u00a0234,5", Decimal, {"decimal_mark": "comma"}, Decimal("-1234.5")),
         ("1,5", str, {"decimal_mark": "comma"}, "1,5"),
+        ("**********", str, {"keep_asterisks": True}, "**********"),
+        ("N/A", Decimal | None, {}, None),
+        (" NULL ", date | None, {}, None),
+        ("NaT", datetime | None, {}, None),
+        ("NA", bool | None, {}, None),
+        ("NaN", int | None, {}, None),
+        ("#N/A", float | None, {"decimal_mark": "comma"}, None),
+        ("NA", str | None, {}, "NA"),
+        ("null", str | None, {}, "null"),
+        ("9007199254740991.0", int, {}, 2**53 - 1),
         (" on ", Literal["on"], {}, "on"),
         ("'t Hooft", str, {}, "'t Hooft"),
         ("''=1", str, {}, "'=1"),
@@ -86,7 +97,7 @@ def test_cell_with_one_reading_is_read(text, of, options, expected):
     [
         ("01/02/2026", date, {}, "pass --date-order"),
         ("01.02.2026 10:00", datetime, {}, "pass --date-order"),
-        ("14/03/2026", date, {"date_order": "mdy"}, "does not fit --date-order mdy"),
+        ("14/03/2026", date, {"date_order": "mdy"}, "read as with --date-order mdy"),
         ("14/03/26", date, {}, "four digits"),
         ("31/02/2026", date, {}, "Invalid RFC3339"),
         ("2026-03-01 14:30:00 CET", datetime, {}, "as in 2026-03-01 14:30:00, with Z"),
@@ -99,17 +110,20 @@ def test_cell_with_one_reading_is_read(text, of, options, expected):
         ("WAHR", bool, {}, "true or false"),
         ("46082", date, {}, "serial number"),
         ("2026-03-01 10:00", date, {}, "has a time too"),
-        ("1,50", Decimal, {}, "--decimal-mark comma"),
-        ("1,500", int, {}, "--decimal-mark point"),
+        ("1,500", float, {}, "--decimal-mark point for 1500, or --decimal-mark comma for 1.500"),
+        ("9007199254740992.0", int, {}, "may have lost digits"),
+        ("N/A", int, {}, "the value is missing"),
+        ("-", Decimal | None, {}, "Invalid decimal"),
+        ("NA", Literal["EU"] | None, {}, "Invalid enum value"),
         ("1.000", int, {}, "--decimal-mark comma"),
-        ("1.5", float, {"decimal_mark": "comma"}, "does not fit --decimal-mark comma"),
+        ("1.5", float, {"decimal_mark": "comma"}, "read as with --decimal-mark comma"),
         ("1.5", int, {}, "Expected `int`"),
         ("1.23457E+11", int, {}, "Expected `int`"),
         ("2", bool, {}, "Expected `bool`"),
         ("ann", int | str, {}, "as in JSON"),
-        ("", int, {}, "the cell is empty"),
+        ("", int, {}, "the value is missing"),
         ("**********", pydantic.SecretStr | None, {}, "masked"),
-        ("**********", str, {}, "masked"),
+        ("**********", str, {}, "masked.*--keep-asterisks"),
         ('[""**********""]', list[str], {}, "masked"),
         ('[{""name"": ""ann""}]', list[Account], {}, "Account.digest is missing"),
     ],
@@ -127,7 +141,10 @@ def test_cell_that_would_need_a_guess_is_refused(text, of, options, error):
         (b"x\n1", Point, "missing.*'y'"),
         (b"x,y\none,two", Point, "^x: expected int.*y: expected int"),
         (b'{"a": "1"}', int, "a: Expected `int`"),
-        (b'{"a": null}', str, "the cell is empty"),
+        (b'{"a": 1.5}', int, "a: Expected `int`"),
+        (b'{"a": 1e3}', int, "a: Expected `int`"),
+        (b'{"a": -9007199254740992.0}', int, "may have lost digits"),
+        (b'{"a": null}', str, "the value is missing"),
         (b'{"a": "**********"}', str, "masked"),
         (b'{"a": "1/2/2026"}', date, "--date-order"),
     ],
@@ -161,22 +178,41 @@ FINE = "2026-12-31T23:59:59.9999999Z"
 def test_fraction_is_cut_to_microseconds_and_counted(value, of, expected, count):
     file, builder = open_rows(json.dumps({"a": value}).encode(), ("a", of), suffix="jsonl")
     assert [builder.build(*row).a for row in file.rows()] == [expected]
-    assert builder.findings.cut_times == count
+    assert builder.cut_times == count
 
 
-@pytest.mark.parametrize("of", [float, Decimal])
-def test_point_that_may_separate_thousands_is_refused_among_semicolons(of):
-    arguments = ("a", int), ("b", of)
-    assert read(b"a;b\n1;1.5\n2;0.125", *arguments) == [[1, 1.5], [2, 0.125]]
-    assert read(b"a,b\n1,1.500", *arguments) == [[1, 1.5]]
-    assert read(b"a;b\n1;1.500", *arguments, decimal_mark="point") == [[1, 1.5]]
-    with pytest.raises(ValueError, match="--decimal-mark comma"):
-        read(b"a;b\n1;1.500", *arguments)
+def test_json_has_whole_floats_and_missing_values_too():
+    content = b'{"a": 17850.0, "b": "N/A", "c": "NaN", "d": "N/A"}'
+    types = zip("abcd", (int, int | None, float | None, str | None), strict=True)
+    assert repr(read(content, *types, suffix="jsonl")) == "[[17850, None, nan, 'N/A']]"
+
+
+NAMES = [(name, int, 0) for name in ("price_eur", "change", "größe")]
 
 
 @pytest.mark.parametrize(
-    ("later", "error"), [("02/13/2026", "in one order"), ("01/02/2026", "dmy, which earlier")]
+    ("header", "options", "expected"),
+    [
+        ("Price (EUR);Gro\u0308ße?", {}, [1, 0, 2]),
+        ("Change (%);Change", {"ignore_column": ("change (%)",)}, [0, 2, 0]),
+        ("Change (%);Change", {"column": (("Change (%)", "größe"),)}, [0, 2, 1]),
+        ("Preis;", {"column": (("preis", "price_eur"), ("", "change"))}, [1, 2, 0]),
+        ("change;größe", {"column": (("change", "größe"), ("größe", "change"))}, [0, 2, 1]),
+    ],
 )
-def test_earlier_date_rules_out_the_other_order(later, error):
-    with pytest.raises(ValueError, match=error):
-        read(f"a\n13/02/2026\n{later}".encode(), ("a", date))
+def test_column_reaches_its_argument(header, options, expected):
+    assert read(f"{header}\n1;2".encode(), *NAMES, **options) == [expected]
+
+
+@pytest.mark.parametrize(
+    ("header", "column", "error"),
+    [
+        ("Change (%),Change", (), r"unknown column 'Change \(%\)'.*--column"),
+        ("Change (%),Change ($)", (), r"as 'Change \(%\)' and 'Change \(\$\)'"),
+        ("change,size", (("change", "size"),), "unknown argument 'size'"),
+        ("change,größe", (("Preis", "price_eur"),), "for price_eur is not in the file"),
+    ],
+)
+def test_column_without_a_clear_argument_is_refused(header, column, error):
+    with pytest.raises((ValueError, ConfigError), match=error):
+        read(f"{header}\n1,2".encode(), *NAMES, column=column)

@@ -75,3 +75,24 @@ def test_text_that_rows_share_is_not_expanded_for_all_of_them():
     large, small = open_rows(content, ("a", list[str]), suffix="parquet")[0].rows()
     assert "exceeds the limit of 8 MiB" in str(large)
     assert len(small[1][0]) == 1
+
+
+@pytest.mark.parametrize(("of", "exact"), [("float32", 2**24), ("float64", 2**53)])
+def test_whole_float_is_an_int_unless_it_may_have_lost_digits(of, exact):
+    content = written(arrow.array([exact - 1.0, 0.0, None, float("nan")], of))
+    assert read(content, ("a", int | None), suffix="parquet") == [[exact - 1], [0], [None], [None]]
+    content = written(arrow.array([float(exact)], of))
+    assert read(content, ("a", float), suffix="parquet") == [[exact]]
+    with pytest.raises(ValueError, match=r"lost digits|Expected `int`"):
+        read(content, ("a", int), suffix="parquet")
+
+
+def test_texts_vote_on_the_order_of_dates():
+    content = written(["3/4/2012", "5/19/2006"])
+    assert read(content, ("a", date), suffix="parquet") == [[date(2012, 3, 4)], [date(2006, 5, 19)]]
+
+
+def test_two_columns_of_one_name_are_refused():
+    parquet.write_table(arrow.table([[1], [2]], names=["a", "a"]), file := BytesIO())
+    with pytest.raises(ValueError, match="2 columns have the name"):
+        read(file.getvalue(), ("a", int), suffix="parquet")

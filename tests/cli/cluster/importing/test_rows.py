@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import sys
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
@@ -98,6 +99,10 @@ class Store(Machine, name="store"):
         self.names[key] = value
 
     @command
+    def cut_emoji(self, key: int) -> None:
+        self.names[key] = "see you \ud83d"
+
+    @command
     def clear(self) -> None:
         self.items.clear()
         self.names.clear()
@@ -149,6 +154,20 @@ async def test_export_of_each_format_imports_as_the_same_rows(node: Node) -> Non
         await node.run(f"execute add --rows {format}/items.{format}")
         await node.run(f"execute put --rows {format}/names.{format}")
         assert await node.group.query(Store.all()) == (ITEMS, {5: "007"}), format
+
+
+@pytest.mark.real_time
+async def test_lone_surrogate_is_exported_as_json_and_otherwise_named(node: Node) -> None:
+    await node.group.execute_many([Store.put(1, "\u00e9"), Store.cut_emoji(2), Store.put(3, "c")])
+    for format in ("parquet", "csv"):
+        _, errors = await node.run(f"state export out --format {format}", 1)
+        assert "the column 'value' of the row 2 has a lone surrogate" in errors
+    await node.run("state export out --format jsonl")
+    lines = Path("out/names.jsonl").read_text(encoding="utf-8").splitlines()
+    assert [json.loads(it)["value"] for it in lines] == ["\u00e9", "see you \ud83d", "c"]
+    output, errors = await node.run("execute put --rows out/names.jsonl --dry-run", 1)
+    assert output == "Nothing was sent. 2 rows valid, and 1 invalid\n"
+    assert "line 2 (row 2)" in errors
 
 
 @pytest.mark.real_time
@@ -231,12 +250,29 @@ async def test_dirty_file_is_checked_without_a_member_and_imported_in_one_run(no
     assert "to leave it out" not in errors
 
     Path("c.csv").write_text('id,ratio,at\n1,1.500,2026-12-31T23:59:59.9999999Z\n2,"2,50",\n')
-    output, errors = await node.run("execute add --rows c.csv --keep-going", 1)
+    output, errors = await node.run("execute add --rows c.csv --keep-going --json", 1)
+    report = json.loads(output)
+    assert (report["applied"], report["skip"], report["failed"][0]["line"]) == (0, 0, 3)
+    assert (
+        "line 3 (row 2): ratio: '2,50' needs --decimal-mark comma, but '1.500' in line 2" in errors
+    )
+    assert (await node.group.query(Store.all()))[0] == []
+    output, _ = await node.run("execute add --rows c.csv --keep-going --decimal-mark point", 1)
     assert output == "1 row applied, and 1 invalid; cut 1 timestamp to microseconds\n"
-    assert "were read as with --decimal-mark point" in errors
-    output, errors = await node.run("execute add --rows c.csv --json", 1)
+    output, _ = await node.run("execute add --rows c.csv --decimal-mark point --json", 1)
     assert json.loads(output)["cut_times"] == 1
-    assert "were read as with --decimal-mark point" in errors
+
+
+@pytest.mark.real_time
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no named pipes in the file system")
+async def test_pipe_is_read_twice_and_its_skipped_rows_vote(node: Node) -> None:
+    os.mkfifo("a.tsv")
+    text = "Number\tPrice (\u20ac)\n1\t12,50\n2\t1.250\n"
+    await asyncio.gather(
+        asyncio.to_thread(Path("a.tsv").write_text, text, encoding="utf-8"),
+        node.run("execute add --rows a.tsv --skip 1 --column number=id"),
+    )
+    assert await node.group.query(Store.all()) == ([Item(id=2, price=Decimal(1250))], {})
 
 
 @pytest.mark.parametrize("option", ["--dry-run", "--skip 1", "--encoding latin1"])

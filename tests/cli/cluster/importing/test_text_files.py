@@ -132,5 +132,12 @@ def test_broken_record_of_several_lines_cannot_be_passed(rows):
         next(file.rows())
 
 
+@pytest.mark.parametrize("end", ["", ",", ";"])
+def test_row_that_equals_the_only_column_name_is_data(end):
+    words = ["123456", "password", "Password", "pass-word"]
+    content = "".join(f"{word}{end}\n" for word in ["password", *words])
+    assert read(content.encode(), ("password", str)) == [[word] for word in words]
+
+
 def test_unicode_text_of_a_spreadsheet_is_csv():
     assert read(CLEAN.replace(",", "\t").encode("utf-16"), *ARGUMENTS, suffix="txt") == ROWS

@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Any, Final
 
 from mosaik._util.text_files import iter_text
-from mosaik.cli.cluster.importing.commands import ColumnError, CommandBuilder
+from mosaik.cli.cluster.importing.commands import CommandBuilder
 from mosaik.cli.encoding_option import describe_encoding
 from mosaik.protocol.calls.cells.dialect import Dialect
 from mosaik.protocol.calls.cells.limits import MAX_ROW_SIZE
@@ -28,19 +28,21 @@ class UnreadableFile(ValueError):
 
 
 class RowFile(ABC):
-    """An open file of rows for the commands of ``builder``.
+    """An open, seekable file of rows for the commands of ``builder``.
 
     Attributes:
         unit: What `position` counts.
         position: Where the row starts that is being read or was read last, counted from 1.
         is_text: Whether a cell is text of any type. Otherwise it is a typed value, or JSON as a `Raw`.
         has_header: Whether the file names the columns once, for all rows.
+        has_commas: Whether a point has its usual meaning, as it does where commas separate the values.
         skipped: How many rows without data were passed, by what they are called.
     """
 
     unit = "line"
     is_text = False
     has_header = True
+    has_commas = True
 
     def __init__(self, file: BufferedIOBase, builder: CommandBuilder, dialect: Dialect) -> None:
         self._file = file
@@ -50,8 +52,8 @@ class RowFile(ABC):
         self.skipped = Counter[str]()
 
     @abstractmethod
-    def length(self) -> int | None:
-        """Return the number of lines (of rows, for Parquet), or None for a pipe. Call this before `rows`."""
+    def length(self) -> int:
+        """Return the number of lines (of rows, for Parquet). Call this before `rows`."""
 
     @abstractmethod
     def rows(self) -> Iterator[Row]:
@@ -64,9 +66,7 @@ class RowFile(ABC):
 class TextFile(RowFile):
     """A file whose rows are lines of text."""
 
-    def length(self) -> int | None:
-        if not self._file.seekable():
-            return None
+    def length(self) -> int:
         count = sum(chunk.count(b"\n") or chunk.count(b"\r") for chunk in self._chunks())
         self._file.seek(0)
         return count
@@ -116,11 +116,3 @@ class TextFile(RowFile):
 
     def _describe_encoding(self) -> str:
         return describe_encoding(self._dialect.encoding)
-
-
-def distinct(names: Sequence[str]) -> tuple[str, ...]:
-    """Return the names of a file's columns, or raise `ColumnError` if two have the same name."""
-    for name, count in Counter(names).items():
-        if name and count > 1:
-            raise ColumnError(f"{count} columns have the name {name!r:.100}; keep one")
-    return tuple(names)

@@ -16,7 +16,6 @@ from mosaik.cli.cluster.importing.files.base import (
     Row,
     TextFile,
     UnreadableFile,
-    distinct,
     find_undecoded,
 )
 from mosaik.encoding.tabular import NULL_ROW, fold_name, unescape_formula
@@ -54,13 +53,14 @@ class CsvFile(TextFile):
         first = next(records)
         if isinstance(first, ValueError):
             raise ColumnError(str(first))
-        names = distinct([each or "" for each in first[0]])
+        names = tuple(each or "" for each in first[0])
         self._builder.check_columns(names)
         self._pass_title(head[: header.at], header, names)
-        if header.separator == ";":
-            self._builder.note_semicolons()
+        self.has_commas = header.separator == ","
         folded = [*map(fold_name, names)]
-        starts = {"", fold_name(NULL_ROW), *folded}
+        # A single cell may well be the word that names its column, as in a list of passwords.
+        repeated = folded if sum(map(bool, folded)) > 1 else []
+        starts = {"", fold_name(NULL_ROW), *repeated}
         for record in records:
             if isinstance(record, ValueError):
                 yield record
@@ -69,7 +69,7 @@ class CsvFile(TextFile):
             is_suspect = not cells or fold_name(cells[0] or "") in starts
             # Quotes mark a row as data, unless the file's writer puts them everywhere.
             if is_suspect and ('"' not in source or first[1].startswith('"')):
-                if self._pass_without_data(cells, folded):
+                if self._pass_without_data(cells, repeated):
                     continue
                 if source.rstrip(f"{header.separator}\r\n") == NULL_ROW:
                     cells[0] = None
@@ -88,8 +88,9 @@ class CsvFile(TextFile):
         return ValueError(problem)
 
     def _find_header(self, head: list[str]) -> _Header:
-        def count_known(header: _Header) -> int:
-            return sum(map(self._builder.is_known, {*header.split(head[header.at])}))
+        def rank(header: _Header) -> tuple[int, int, int]:
+            cells = header.split(head[header.at])
+            return sum(map(self._builder.is_known, {*cells})), -header.at, len(cells)
 
         candidates = [
             _Header(at, separator, f"{separator} " in line)
@@ -99,10 +100,13 @@ class CsvFile(TextFile):
         ]
         if not candidates:
             raise ColumnError(f"the file is empty; {self._builder.takes}")
-        best = max(candidates, key=count_known)
-        if count_known(best) or self._builder.takes_any_columns:
-            # The spaces within a quoted name say nothing about those after a separator.
+        best = max(candidates, key=rank)
+        if rank(best)[0] or self._builder.takes_any_columns:
             line = head[best.at]
+            # One column has no separator, so its numbers may have a decimal comma without quotes.
+            if len(cells := best.split(line)) == 1 and self._builder.takes_numbers(cells[0]):
+                best = best._replace(separator=";")
+            # The spaces within a quoted name say nothing about those after a separator.
             later = line.split(best.separator)[1:]
             return best._replace(
                 has_spaces=best.has_spaces and all(it[:1] == " " for it in later if it.strip())

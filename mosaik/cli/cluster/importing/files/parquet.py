@@ -6,13 +6,14 @@ dictionaries, and rows are measured before they are expanded.
 
 from collections.abc import Iterator
 from io import BufferedIOBase
+from math import inf
 from typing import Any, Final
 
 import msgspec
 
 from mosaik._util.arrow import load_arrow
 from mosaik.cli.cluster.importing.commands import CommandBuilder
-from mosaik.cli.cluster.importing.files.base import Row, RowFile, UnreadableFile, distinct
+from mosaik.cli.cluster.importing.files.base import Row, RowFile, UnreadableFile
 from mosaik.errors import ConfigError
 from mosaik.protocol.calls.cells.dialect import Dialect
 from mosaik.protocol.calls.cells.limits import MAX_ROW_SIZE, MAX_VALUES
@@ -41,7 +42,7 @@ class ParquetFile(RowFile):
         try:
             reader = arrow.parquet.ParquetFile(file, arrow_extensions_enabled=True)
             schema = reader.schema_arrow
-            self._names = distinct(schema.names)
+            self._names = tuple(schema.names)
         except (arrow.ArrowException, OSError, ValueError) as error:
             name = getattr(file, "name", "the file")
             raise ConfigError(f"{name} cannot be read as Parquet: {error}") from None
@@ -162,6 +163,12 @@ class ParquetFile(RowFile):
             cells: list[Any] = array.to_pylist(maps_as_pydicts="strict")
         except (KeyError, OverflowError, ValueError) as error:
             raise ValueError(f"{name}: {error}") from None
+        if arrow.types.is_floating(of) and of.bit_width < 64:
+            # With an exponent, it is the same float, but does not pass for a whole number.
+            exact = 2 ** (24 if of.bit_width == 32 else 11)
+            return [
+                msgspec.Raw(f"{it:.16e}") if it and exact <= abs(it) < inf else it for it in cells
+            ]
         return [cell and msgspec.Raw(cell) for cell in cells] if name in self._json else cells
 
     def _plain_type(self, of: Any) -> Any:
