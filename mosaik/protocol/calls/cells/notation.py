@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from mosaik.protocol.calls.cells.spellings import NUMBERS, respell_date, respell_number
+from mosaik.protocol.calls.cells.spellings import respell_date, respell_number
 
 #: The number of a row, and its position in the file.
 type Place = tuple[int, int]
@@ -23,9 +23,6 @@ type Place = tuple[int, int]
 #: No number or time is longer, and the patterns for them could take long.
 MAX_RESPELLED: Final = 1000
 
-#: By reading, what a cell must match to have a vote or to be ambiguous.
-_MARKED_NUMBERS: Final = {mark: rf"(?=[^.,]*+[.,])\s*+{it}\s*+\Z" for mark, it in NUMBERS.items()}
-_YEAR_LAST: Final = dict.fromkeys(("dmy", "mdy"), r"\s*+\d{1,3}[-/. ] ?\d")
 _is_whole: Final = re.compile(r"-?\d+(?:\.0+)?").fullmatch
 #: Matches a number that has a point, but no other mark.
 _has_only_a_point: Final = re.compile(r"[^.,]*+\.[^.,]*+").fullmatch
@@ -44,7 +41,8 @@ class Notation:
     Args:
         option: The option that chooses a reading.
         reading: The value of that option, if it was given.
-        candidates: A pattern for each reading. It only saves time.
+        signs: For each reading, a pattern that occurs in every cell that can vote for it. One of them also
+            occurs in every ambiguous cell. They only save time.
         respell: Returns a text as in JSON, or None if it does not fit the given reading.
     """
 
@@ -52,21 +50,25 @@ class Notation:
         self,
         option: str,
         reading: str | None,
-        candidates: Mapping[str, str],
+        signs: Mapping[str, str],
         respell: Callable[[str, str], str | None],
     ) -> None:
         self.reading = reading
         self._option: Final = option
-        self._candidates: Final = candidates
+        self._signs: Final = {it: re.compile(pattern).search for it, pattern in signs.items()}
         self._respell: Final = respell
         self._votes: Final[dict[str, Example]] = {}
         self._ambiguous: Example | None = None
 
+    def may_learn_from(self, text: str) -> bool:
+        """Return False if none of the cells within a text can change the outcome of the vote."""
+        return any(has_sign(text) for it, has_sign in self._signs.items() if it not in self._votes)
+
     def count(self, texts: Sequence[str], places: Sequence[Place], *, has_commas: bool) -> None:
         """Let some cells vote. ``has_commas`` says that commas separate the file's values, as in JSON."""
         distinct = dict.fromkeys(texts)
-        for reading, pattern in self._candidates.items():
-            for text in filter(re.compile(pattern).match, distinct):
+        for reading, has_sign in self._signs.items():
+            for text in filter(has_sign, distinct):
                 if reading in self._votes:
                     break
                 values = self._fitting(text.strip(), has_commas=has_commas)
@@ -82,7 +84,7 @@ class Notation:
         return {}
 
     def _values(self, text: str) -> dict[str, str]:
-        return {it: value for it in self._candidates if (value := self._respell(text, it))}
+        return {it: value for it in self._signs if (value := self._respell(text, it))}
 
     def settle(self, unit: str) -> tuple[Place, str] | None:
         """Choose the reading by the votes, or return the place of a cell that prevents that, and why.
@@ -129,7 +131,11 @@ class NumberNotation(Notation):
     """The notation of a column of numbers. ``is_whole`` says that they have no fractions."""
 
     def __init__(self, decimal_mark: str | None, *, is_whole: bool) -> None:
-        super().__init__("--decimal-mark", decimal_mark, _MARKED_NUMBERS, respell_number)
+        # With a single separator of thousands, a number also fits the other reading, unless it must be whole.
+        signs = {"point": r"\.|,\d{3},", "comma": r",|\.\d{3}\."}
+        if is_whole:
+            signs = {"point": r"\.|,\d{3}", "comma": r",|\.\d{3}"}
+        super().__init__("--decimal-mark", decimal_mark, signs, respell_number)
         self._is_whole: Final = is_whole
 
     def _fitting(self, text: str, *, has_commas: bool) -> dict[str, str]:
@@ -147,4 +153,5 @@ class DateNotation(Notation):
 
     def __init__(self, date_order: str | None, *, has_time: bool) -> None:
         respell = partial(respell_date, has_time=has_time)
-        super().__init__("--date-order", date_order, _YEAR_LAST, respell)
+        year_last = dict.fromkeys(("dmy", "mdy"), r"[-/., ]\d{4}(?!\d)")
+        super().__init__("--date-order", date_order, year_last, respell)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from types import NoneType
 from typing import Any, Final, Literal, NotRequired, Required, get_args, get_origin
 
@@ -49,7 +50,9 @@ _OTHER_BOOLEANS: Final = {
     **dict.fromkeys(("t", "yes", "1"), "true"),
     **dict.fromkeys(("f", "no", "0"), "false"),
 }
-_SIMPLE_TYPES: Final = {of: cls for cls in (str, int, float, bool) for of in (cls, cls | None)}
+_SIMPLE_TYPES: Final = {
+    of: cls for cls in (str, int, float, bool, date, Decimal) for of in (cls, cls | None)
+}
 #: How R, pandas, spreadsheets and databases write that a value is missing, and the types in which they count.
 #: A dash is not among them, because it means zero in accounts.
 _MISSING: Final = {"n/a", "na", "n.a.", "#n/a", "<na>", "null", "none", "nan", "nat"}
@@ -71,6 +74,7 @@ _is_exact: Final = re.compile(
     rb'"[-\d]{10}[T ][:\d]{8}(?:\.\d{1,6})?(?:Z|[-+]\d\d:\d\d)?"'
 ).fullmatch
 _decode_timestamp: Final = msgspec.json.Decoder(datetime).decode
+_encode_lines: Final = msgspec.json.Encoder(enc_hook=str).encode_lines
 _STANDARD: Final = Dialect()
 _NOT_FINITE: Final = {
     f"{quote}{text}{quote}".encode(): float(text)
@@ -139,8 +143,9 @@ class CellReader:
     def vote(self, cells: Sequence[Any], places: Sequence[Place], *, has_commas: bool) -> None:
         """Let some cells vote on the `notation`; see `Notation.count`."""
         assert self.notation is not None
-        texts = [it or "" for it in (cells if self._is_text else map(self._text_in, cells))]
-        self.notation.count(texts, places, has_commas=has_commas)
+        if self.notation.may_learn_from(_encode_lines(cells).decode()):
+            texts = [self._text_in(cell) or "" for cell in cells]
+            self.notation.count(texts, places, has_commas=has_commas)
 
     def specialized(self) -> Callable[[Any], Any]:
         """Return a function that equals `read`, but is faster for the usual cells of a simple type."""
@@ -150,6 +155,8 @@ class CellReader:
         if cls is None or self._has_decimal_comma:
             return read
         decode: Callable[[Any], Any] = msgspec.json.Decoder(cls).decode
+        if self._is_text and cls in (date, Decimal):
+            decode = partial(msgspec.convert, type=cls)
         encoded_class = str if self._is_text and cls is not str else msgspec.Raw
 
         def read_simple(cell: Any) -> Any:
@@ -159,7 +166,11 @@ class CellReader:
                     value = decode(cell)
                 except ValueError:
                     return read(cell)
-            return value if value.__class__ is cls and value != MASK else read(cell)
+            return (
+                value
+                if value.__class__ is cls and (cls is not str or value != MASK)
+                else read(cell)
+            )
 
         return read_simple
 

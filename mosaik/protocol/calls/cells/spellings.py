@@ -13,10 +13,10 @@ _SPACES: Final = " '\u2019\u00a0\u202f"
 _NUMBER: Final = (
     r"(?P<sign>[-+\u2212]?)(?=[.,]?\d)"
     r"(?P<whole>\d*|[1-9]\d{0,2}(?P<group>[%s])\d{3}(?:(?P=group)\d{3})*)"
-    r"(?:[%s](?P<fraction>\d*))?(?P<exponent>[eE][-+]?\d+)?"
+    r"(?:[%s](?P<fraction>\d*))?(?(group)|(?P<exponent>[eE][-+]?\d+)?)"
 )
 #: The pattern of a number, by its decimal mark.
-NUMBERS: Final = {"point": _NUMBER % (f",{_SPACES}", "."), "comma": _NUMBER % (f".{_SPACES}", ",")}
+_NUMBERS: Final = {"point": _NUMBER % (f",{_SPACES}", "."), "comma": _NUMBER % (f".{_SPACES}", ",")}
 
 _MONTHS: Final = (
     "january february march april may june july august september october november december".split()  # noqa: SIM905
@@ -31,7 +31,7 @@ _DATE: Final = rf"{_PART}[-/. ] ?{_PART}[-/., ] ?(\d{{1,4}})(?:(?:T|,? +){_CLOCK
 
 def respell_number(text: str, decimal_mark: str) -> str | None:
     """Return a number such as ``1,234.50`` as in JSON, or None if it is none with this decimal mark."""
-    if (parts := re.fullmatch(NUMBERS[decimal_mark], text)) is None:
+    if (parts := re.fullmatch(_NUMBERS[decimal_mark], text)) is None:
         return None
     whole = parts["whole"].replace(parts["group"] or " ", "").lstrip("0") or "0"
     fraction = parts["fraction"] or ""

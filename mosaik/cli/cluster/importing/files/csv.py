@@ -7,6 +7,7 @@ of these names, and the separator is the one with which it has them.
 import csv
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from io import StringIO
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
@@ -60,15 +61,20 @@ class CsvFile(TextFile):
         folded = [*map(fold_name, names)]
         # A single cell may well be the word that names its column, as in a list of passwords.
         repeated = folded if sum(map(bool, folded)) > 1 else []
-        starts = {"", fold_name(NULL_ROW), *repeated}
+        initials = {name[:1] for name in ("", NULL_ROW, *repeated)}
+
+        @lru_cache(maxsize=1024)
+        def is_suspect(initial: str) -> bool:
+            return fold_name(initial)[:1] in initials
+
         for record in records:
             if isinstance(record, ValueError):
                 yield record
                 continue
             cells, source = record
-            is_suspect = not cells or fold_name(cells[0] or "") in starts
+            initial = (cells[0] or "")[:1] if cells else ""
             # Quotes mark a row as data, unless the file's writer puts them everywhere.
-            if is_suspect and ('"' not in source or first[1].startswith('"')):
+            if is_suspect(initial) and ('"' not in source or first[1].startswith('"')):
                 if self._pass_without_data(cells, repeated):
                     continue
                 if source.rstrip(f"{header.separator}\r\n") == NULL_ROW:
@@ -138,9 +144,11 @@ class CsvFile(TextFile):
 
     def _pass_without_data(self, cells: Sequence[str | None], header: list[str]) -> bool:
         """Count a row and return True if it is empty, or repeats the header's folded names."""
-        if not any(cell and not cell.isspace() for cell in cells):
+        if not "".join(filter(None, cells)).strip():
             self.skipped["empty row"] += 1
             return True
+        if not header or fold_name(cells[0] or "") not in header:
+            return False
         folded = [fold_name(cell or "") for cell in cells]
         if folded == header:
             self.skipped["repeated header"] += 1
