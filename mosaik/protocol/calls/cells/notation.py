@@ -153,5 +153,5 @@ class DateNotation(Notation):
 
     def __init__(self, date_order: str | None, *, has_time: bool) -> None:
         respell = partial(respell_date, has_time=has_time)
-        year_last = dict.fromkeys(("dmy", "mdy"), r"[-/., ]\d{4}(?!\d)")
-        super().__init__("--date-order", date_order, year_last, respell)
+        year_last = r"[-/., ]\d{4}(?!\d)"
+        super().__init__("--date-order", date_order, {"dmy": year_last, "mdy": year_last}, respell)

@@ -66,6 +66,7 @@ _FORMS: Final = {
     "Invalid RFC3339 encoded datetime": "as in 2026-03-01 14:30:00, with Z or +01:00 for a time zone",
     "Invalid RFC3339 encoded date": "as in 2026-03-01",
     "Invalid RFC3339 encoded time": "as in 14:30:00, with Z or +01:00 for a time zone",
+    "Invalid decimal string": "in digits and without a unit, such as 12.50",
     "Invalid ISO8601 duration": "as in PT90S or P1DT2H",
     "Expected `array": _ARRAY,
     "Expected `bool": "as true or false",
