@@ -6,19 +6,17 @@ certain to be decoded as it was sent, unless the encoder refuses it, as for a hu
 """
 
 from collections.abc import Callable
-from datetime import date, datetime
 from inspect import getattr_static
 from keyword import iskeyword
 from types import MemberDescriptorType, NoneType
 from typing import Any, Final
-from uuid import UUID
 
 from msgspec import Struct, inspect
 
 from mosaik.encoding.records import is_model, post_init_of
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.sent_parts import estimate
-from mosaik.encoding.size import ATOMS, SMALL_BYTES, TEXTS
+from mosaik.encoding.size import ATOMS, SHORT, SMALL_BYTES, TEXTS
 from mosaik.encoding.type_info import Record, cached_by_type, class_of, members_of, type_info, walk
 from mosaik.encoding.wire_type import UNSET_FIELDS, allows_extra
 
@@ -35,7 +33,6 @@ _ACCEPTED: Final[tuple[tuple[inspect.Type, tuple[type, ...]], ...]] = (
     (inspect.BoolType(), (bool,)),
     (inspect.NoneType(), (NoneType,)),
 )
-_SHORT: Final = (ATOMS - TEXTS) | {UUID, date, datetime}
 
 # A loop over the fields would cost more than the decoding that it saves, so each class gets its own code.
 _RECORD: Final = """
@@ -67,7 +64,7 @@ def quick_estimates(of: Any) -> dict[type, Estimate | None]:
     item = root.item_type if isinstance(root, inspect.ListType) else root
     if root == inspect.ListType(item) and (found := _accepted(item)):
         quick[list] = _list_estimate(found[0])
-    short = _SHORT | {it.cls for it in walk(root) if isinstance(it, inspect.EnumType)}
+    short = SHORT | {it.cls for it in walk(root) if isinstance(it, inspect.EnumType)}
     for part in members_of(root):
         if isinstance(part, Record) and (made := _record_estimate(part, short)):
             quick[class_of(part)] = made

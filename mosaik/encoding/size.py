@@ -11,9 +11,11 @@ and enough for most values. Only a value near its limit gets a second, closer co
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from datetime import date, datetime
 from math import inf
 from operator import length_hint
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 
@@ -23,6 +25,8 @@ from mosaik.errors import FrameTooLarge
 ATOMS: Final = frozenset((type(None), bool, int, float, str, bytes))
 #: The classes whose length is their rough size.
 TEXTS: Final = frozenset((str, bytes, bytearray))
+#: The usual classes whose values are too small to count.
+SHORT: Final = (ATOMS - TEXTS) | {UUID, date, datetime}
 #: No larger result is kept for a retry, and no command builds more. It is four times a log entry.
 #: Limit: The rows and tasks that a running command builds
 #: Value: {MAX_BUILT_BYTES:size}
