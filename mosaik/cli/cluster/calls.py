@@ -122,7 +122,8 @@ async def execute(
     column gets the decimal mark or the order of dates that fits all its cells, apart from those that fit
     neither. So 12,50 makes 1.250 mean 1250, and 5/19/2006 makes 3/4/2012 a day in March. If both fit with
     different values, or the cells contradict each other, the import sends nothing, and asks for
-    --decimal-mark or --date-order. Where commas separate the columns, 1.250 has its usual meaning.
+    --decimal-mark or --date-order. Where commas separate the columns, and in JSON Lines and Parquet, 1.250
+    has its usual meaning.
 
     Null: As in PostgreSQL, an empty CSV cell is null, and `""` is the empty text. In every format, null
     becomes None if the type allows it, and otherwise the default. For a plain str in a CSV file, it

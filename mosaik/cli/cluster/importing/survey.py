@@ -5,11 +5,13 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from io import BufferedIOBase
+from functools import partial
+from io import BufferedIOBase, BufferedReader
 from pathlib import Path
 from tempfile import TemporaryFile, gettempdir
 from typing import Any, Final
 
+from mosaik._util.threads import LastingExecutor
 from mosaik.cli.cluster.importing.commands import ColumnError, CommandBuilder
 from mosaik.cli.cluster.importing.files.base import RowFile, UnreadableFile
 from mosaik.cli.output import progress_bar
@@ -21,29 +23,33 @@ type _Batch = dict[tuple[str, ...], tuple[list[Sequence[Any]], list[Place]]]
 
 #: A batch has the rows that were read in this time, which also limits its memory.
 _BATCH_SECONDS: Final = 0.002
+_COPY_BYTES: Final = 1 << 20
+_OPENER: Final = LastingExecutor(1, "mosaik-import", exit_wait=0)
 
 
 @asynccontextmanager
 async def open_seekable(path: Path) -> AsyncGenerator[BufferedIOBase]:
     """Open a file. For a pipe, give a copy in a temporary file that has no name and no other reader."""
-    with path.open("rb") as file:
+    # A pipe can block for any time, and a signal must end the import meanwhile.
+    in_thread = partial(asyncio.get_running_loop().run_in_executor, _OPENER)
+    with await in_thread(partial(open, path, "rb", buffering=0)) as file:
         if file.seekable():
-            yield file
+            with BufferedReader(file) as buffered:
+                yield buffered
             return
         with TemporaryFile() as copy:
             with progress_bar("copying", None, "bytes") as bar:
-                while chunk := file.read1():
+                while chunk := await in_thread(file.read, _COPY_BYTES):
                     try:
                         bar(copy.write(chunk))
                         copy.flush()
                     except OSError as error:
-                        with suppress(OSError):
+                        with suppress(OSError):  # Closing tries to write again.
                             copy.close()
                         raise StorageUnavailable(
                             f"the pipe {path} cannot be copied to {gettempdir()}: {error}; set TMPDIR "
                             "to a directory with enough room. No row was sent"
                         ) from error
-                    await asyncio.sleep(0)
             copy.seek(0)
             yield copy
 

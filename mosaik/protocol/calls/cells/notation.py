@@ -62,7 +62,8 @@ class Notation:
 
     def may_learn_from(self, text: str) -> bool:
         """Return False if none of the cells within a text can change the outcome of the vote."""
-        return any(has_sign(text) for it, has_sign in self._signs.items() if it not in self._votes)
+        wanted = {has_sign for it, has_sign in self._signs.items() if it not in self._votes}
+        return any(has_sign(text) for has_sign in wanted)
 
     def count(self, texts: Sequence[str], places: Sequence[Place], *, has_commas: bool) -> None:
         """Let some cells vote. ``has_commas`` says that commas separate the file's values, as in JSON."""

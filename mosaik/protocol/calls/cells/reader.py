@@ -45,6 +45,9 @@ OMITTED: Final = object()
 _BARE_MASK: Final = MASK.encode()
 _MASK_IN_JSON: Final = msgspec.json.encode(MASK)
 _BOOLEANS: Final = {"true": b"true", "false": b"false"}
+_USUAL_BOOLEANS: Final = {
+    spell(str(it)): it for it in (True, False) for spell in (str.lower, str.title, str.upper)
+}
 #: As PostgreSQL, SQLite and people write them.
 _OTHER_BOOLEANS: Final = {
     **dict.fromkeys(("t", "yes", "1"), "true"),
@@ -158,6 +161,8 @@ class CellReader:
         decode: Callable[[Any], Any] = msgspec.json.Decoder(cls).decode
         if self._is_text and cls in (date, Decimal):
             decode = partial(msgspec.convert, type=cls)
+        elif self._is_text and cls is bool:
+            decode = _USUAL_BOOLEANS.get
         encoded_class = str if self._is_text and cls is not str else msgspec.Raw
 
         def read_simple(cell: Any) -> Any:

@@ -22,6 +22,7 @@ from mosaik import Machine, Operator, Rejected, Table, command, query
 from mosaik.cli import main
 from mosaik.cli.cluster.calls import execute
 from mosaik.cli.cluster.importing.options import refuse_row_options
+from mosaik.cli.cluster.importing.survey import open_seekable
 from tests.cli.cluster.importing.reading import Dog, Point
 from tests.client.settings import OVER_TLS
 from tests.support.fakes import KEY
@@ -273,6 +274,18 @@ async def test_pipe_is_read_twice_and_its_skipped_rows_vote(node: Node) -> None:
         node.run("execute add --rows a.tsv --skip 1 --column number=id"),
     )
     assert await node.group.query(Store.all()) == ([Item(id=2, price=Decimal(1250))], {})
+
+
+@pytest.mark.real_time
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no named pipes in the file system")
+async def test_wait_for_a_silent_pipe_can_be_cancelled(tmp_path: Path) -> None:
+    os.mkfifo(path := tmp_path / "a.csv")
+    opening = asyncio.create_task(open_seekable(path).__aenter__())
+    with await asyncio.to_thread(path.open, "wb") as pipe:
+        await asyncio.to_thread(pipe.write, bytes(1 << 20))  # It returns once the copy has begun.
+        opening.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await opening
 
 
 @pytest.mark.parametrize("option", ["--dry-run", "--skip 1", "--encoding latin1"])
