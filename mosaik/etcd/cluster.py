@@ -47,11 +47,12 @@ async def serve_status(store: Store, call: Call, request: Message) -> Fields:
     usage, state, header = await store.read_local(GetUsage()), store.running.state, store.header()
     leader = state.leader.value
     problems = {"etcdserver: no leader": leader is None, "alarm:NOSPACE": usage.is_full}
+    size = max(usage.size, 1)  # etcdctl divides by it.
     return {
         "header": header,
         "version": ETCD_VERSION,
-        "dbSize": usage.size,
-        "dbSizeInUse": usage.size,
+        "dbSize": size,
+        "dbSizeInUse": size,
         "leader": 0 if leader is None else member_id(leader),
         "raftIndex": state.commit_index,
         "raftTerm": header["raft_term"],

@@ -59,6 +59,12 @@ async def test_maintenance_under_tls_needs_an_operator(
         assert f"the operator 'admin' requests ForceRevoke(lease={lease})" in caplog.text
 
 
+async def test_empty_store_has_a_size_by_which_etcdctl_can_divide(members: Members) -> None:
+    async with connect(etcd_address(await members.start(with_front()))) as client:
+        status = await client.call("Status")
+    assert status.dbSizeInUse * 100 // status.dbSize == 100
+
+
 @pytest.mark.slow
 async def test_move_leader_needs_allow_admin_even_on_loopback(members: Members) -> None:
     member = await members.start(with_front(allow_admin=False))
