@@ -28,7 +28,7 @@ from tests.services.backup.shipping.remote import (
 )
 from tests.support.fakes import KEY, FakeStore, fast
 from tests.support.members import AnyGroup, Member, Members, Settings
-from tests.support.probes import snapshots_of
+from tests.support.probes import replica_of, snapshots_of
 from tests.waiting import leave_time, until
 
 
@@ -81,6 +81,18 @@ async def test_hanging_bucket_delays_no_command_and_shows_as_lag(
     await until(lambda: problems(group) == {"backup_lagging"})
     link_of(group).may_put.set()
     await until(lambda: not problems(group))
+
+
+@pytest.mark.slow
+async def test_time_before_the_first_command_is_no_lag(members: Members, remote: Remote) -> None:
+    group = (await members.start(steps=shipping())).group
+    await leave_time(40 * INTERVAL)
+    link_of(group).may_put.clear()
+    written_at = replica_of(group).log_time()
+    await add(group)
+    await leave_time(4 * INTERVAL)
+    backup = (await group.inspect()).backup
+    assert 0 < backup.lag <= (replica_of(group).log_time() - written_at) / 1000 + 10 * INTERVAL
 
 
 @pytest.mark.slow
