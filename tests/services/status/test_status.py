@@ -18,6 +18,7 @@ from mosaik.replica import state
 from mosaik.replica.bonds import statuses
 from mosaik.replica.bonds.bond import Bond
 from mosaik.replica.bonds.wire import BondMessage, bond_codec
+from mosaik.services.status.problems.diagnosis import own_problems
 from tests.services.status.reports import SECRET, Broken, codes, report_with
 from tests.support.fakes import FakeStore, fast
 from tests.support.members import DISKLESS, STABLE, Members
@@ -195,6 +196,15 @@ async def test_node_waiting_for_bootstrap_says_how_many_nodes_have_met(members: 
     report = await report_with(group, lambda each: each.log)
     assert (report.has_quorum, codes(report)) == (False, ["not_bootstrapped"])
     assert "1 of 3 nodes are ready to vote" in report.problems[0].message
+
+
+async def test_node_that_opens_its_store_blames_no_disk(members: Members) -> None:
+    member = await members.add()
+    (opening,) = own_problems(running := replica_of(member.join()), running.view)
+    assert (opening.code, "disk" in opening.message + opening.remedy) == (
+        "store_unavailable",
+        False,
+    )
 
 
 async def test_report_of_failed_store_keeps_members_and_omits_error_text(members: Members) -> None:
