@@ -25,6 +25,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         peer: The member concerned, in hex, or None.
         is_background: True if the problem does not mean ill health, and so is no reason to put off a
             restart. ``mosaik status --wait`` waits only for the other problems to end.
+        is_local: True if the problem is this node's own, and not that of another member or of the group.
     """
 
     code: str
@@ -33,6 +34,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     remedy: str
     peer: str | None = None
     is_background: bool = False
+    is_local: bool = False
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):

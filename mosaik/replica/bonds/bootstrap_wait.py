@@ -1,6 +1,6 @@
 """The nodes that a node without a log waits for, and how its log and its status explain that wait."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from mosaik._util.text import format_some
@@ -34,9 +34,16 @@ def listed_nodes(status: BootstrapStatus, bonds: BondTable) -> dict[str, PeerId 
 
 
 def describe_wait(
-    waiting: BootstrapProgress, config: GroupConfig, node: HostNode, bonds: BondTable
+    waiting: BootstrapProgress,
+    config: GroupConfig,
+    node: HostNode,
+    bonds: BondTable,
+    unlisted: Mapping[str, str],
 ) -> Wait:
-    """Say whom the node has met, why that is not enough for a bootstrap, and what to do about it."""
+    """Say whom the node has met, why that is not enough for a bootstrap, and what to do about it.
+
+    ``unlisted`` is `BootstrapGuard.unlisted`.
+    """
     listed = listed_nodes(node.bootstrap_status(), bonds)
     met = {bytes(bond.remote): _name(bond.peer().entry) for bond in bonds}
     facts = [
@@ -74,6 +81,12 @@ def describe_wait(
             "Start the other nodes that have this group's log. No setting lets this node bootstrap beside "
             "it. If a majority of the voters has lost its data, that peer's status gives the remedy."
         )
+    for section, error in unlisted.items():
+        facts.insert(
+            0, f"it cannot list the {section} to rule out an earlier cluster, because of {error}"
+        )
+        check = f"Check [{section}] url and its credentials. The node retries, and its log has the error."
+        remedy = f"{check} {remedy}" if waiting.lacks_nodes else check
     return Wait("; ".join([*facts, *_absent_nodes(listed, config, node, bonds)]), remedy)
 
 

@@ -70,13 +70,15 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
     )
 
 
-async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> UnexpectedStore | None:
+async def search_snapshots(
+    config: GroupConfig, archive: SnapshotArchive, unlisted: dict[str, str]
+) -> UnexpectedStore | None:
     """Return an error if the snapshot store has any node's snapshots of this group, or else None.
 
     The error keeps this node from starting a second cluster.
     """
     url = archive.store.url
-    names = await list_until_answered(config, url, "snapshots", archive.names_of_group)
+    names = await list_until_answered(config, url, "snapshots", archive.names_of_group, unlisted)
     if not names:
         return None
     return UnexpectedStore(
@@ -96,20 +98,26 @@ async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
 
 
 async def list_until_answered(
-    config: GroupConfig, url: str, section: str, call: Callable[[], Awaitable[T]]
+    config: GroupConfig,
+    url: str,
+    section: str,
+    call: Callable[[], Awaitable[T]],
+    unlisted: dict[str, str],
 ) -> T:
     """Await ``call``, which lists the store at ``url``, and retry until it succeeds.
 
     The search must not give up: an outage that destroys all data directories may affect that store
-    too. ``section`` is the table of the configuration file that sets the URL.
+    too. ``section`` is the table of the configuration file that sets the URL. While the attempts fail,
+    ``unlisted`` has the class of the last error under that name.
     """
     backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
     timeout = _LIST_TIMEOUT
     while True:
         try:
             async with asyncio.timeout(timeout):
-                return await call()
+                listed = await call()
         except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            unlisted[section] = type(error).__name__
             log.warning(
                 "%s: not bootstrapping until %s can be checked for an earlier cluster's %s: %s. "
                 "The node retries. To bootstrap without this check, change or remove [%s] url",
@@ -119,5 +127,8 @@ async def list_until_answered(
                 error if isinstance(error, MosaikError) else repr(error),
                 section,
             )
+        else:
+            unlisted.pop(section, None)
+            return listed
         timeout += _LIST_TIMEOUT
         await asyncio.sleep(backoff.next())

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
-from mosaik.primitives.ids import Digest
 from mosaik.protocol.reports.activity import ActivityReport, total_activity
 from mosaik.replica.lifecycle import RunningGroup
 from mosaik.services.status.build import describe_to_peer
@@ -33,7 +32,7 @@ class Roster:
 
     def __init__(self) -> None:
         #: The newest run of each group. An ended one is kept alive only by its handles.
-        self._newest: WeakValueDictionary[Digest, RunningGroup] = WeakValueDictionary()
+        self._newest: WeakValueDictionary[bytes, RunningGroup] = WeakValueDictionary()
         self._running: dict[RunningGroup, None] = {}
         self._ended = Totals()
         self.resources: Final = ResourceWatch(self._running)
@@ -50,11 +49,12 @@ class Roster:
 
     def groups(self) -> list[RunningGroup]:
         """Return the running groups, and each group that an error has ended while a handle is still open."""
-        return [
-            each
-            for each in self._newest.values()
-            if not each.has_ended or (each.cause is not None and each.handles.open)
-        ]
+        return [each for each in self._newest.values() if not each.has_ended or _has_failed(each)]
+
+    def has_failed(self, group_id: bytes) -> bool:
+        """Return True if `groups` lists this group as one that an error has ended."""
+        running = self._newest.get(group_id)
+        return running is not None and _has_failed(running)
 
     def partial_totals(self) -> tuple[Totals, list[RunningGroup]]:
         """Return the totals of the ended groups, and the groups that the caller must add to them.
@@ -62,3 +62,7 @@ class Roster:
         The caller may yield while it adds them. A group that ends meanwhile still counts once.
         """
         return replace(self._ended, refused=self._ended.refused.copy()), list(self._running)
+
+
+def _has_failed(running: RunningGroup) -> bool:
+    return running.cause is not None and running.handles.open > 0

@@ -8,7 +8,8 @@ from msgspec import msgpack
 
 from mosaik.consensus.messages import Envelope
 from mosaik.encoding.codec import PlainCodec
-from mosaik.replica.bonds.wire import Raft
+from mosaik.protocol.reports.group import GroupReport
+from mosaik.replica.bonds.wire import Goodbye, Raft
 from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.messages import show
 from tests.golden.previous_release.releases import COMMITS, PREVIOUS, git, require_previous
@@ -16,6 +17,8 @@ from tests.golden.previous_release.releases import COMMITS, PREVIOUS, git, requi
 #: The optional fields that have been appended since, with their defaults. The previous release skips them.
 #: They are listed by the type of the samples that hold them.
 APPENDED: dict[type[msgspec.Struct], list[str]] = {
+    Goodbye: [", failure=''"],
+    GroupReport: [", is_local=False"],
     Raft: [", awaits_listed=False"],
     Envelope: [", awaits_listed=False"],
 }

@@ -22,8 +22,12 @@ from tests.support.probes import mesh_of
 
 ONLY_8 = VersionRange(8, 8)
 #: Problems of a later release, which no list of this one has.
-HARMLESS = Problem(code="harmless", severity="warning", message="", remedy="", is_background=True)
-HARMFUL = Problem(code="harmful", severity="warning", message="It is ill.", remedy="")
+HARMLESS = Problem(
+    code="harmless", severity="warning", message="", remedy="", is_background=True, is_local=True
+)
+HARMFUL = Problem(
+    code="harmful", severity="warning", message="It is ill.", remedy="", is_local=True
+)
 #: A background problem that version 8 knows.
 KNOWN = replace(HARMLESS, code="idempotency_results_dropped")
 

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from mosaik._util.text import format_some
-from mosaik.consensus import START_OVER, View
+from mosaik.consensus import START_OVER, BootstrapProgress, View
 from mosaik.encoding.digest import short
 from mosaik.protocol.reports.group import GroupReport, Problem
 from mosaik.replica.lifecycle import RunningGroup
@@ -125,7 +125,10 @@ TEXTS: Final = {
 }
 
 MEANINGS: Final = {
-    "not_bootstrapped": "This node has no log, and has not found the other nodes or a leader.",
+    "not_bootstrapped": (
+        "This node has no log. It has not found the other nodes or a leader, or it cannot list its backup or "
+        "snapshot store to rule out an earlier cluster."
+    ),
     "awaiting_members": (
         "A restored cluster refuses commands, because it has not yet had enough durable members, or its "
         "second voter. `/readyz` succeeds meanwhile. "
@@ -204,11 +207,16 @@ def _fenced(index: int) -> Problem:
 def bootstrap_problem(running: RunningGroup, view: View) -> Problem:
     """Return the problem of a node that belongs to no cluster yet."""
     waiting = view.bootstrap_progress
-    if waiting is None or not waiting.lacks_nodes:
+    if waiting is None or not (waiting.lacks_nodes or _is_held_up(running, waiting)):
         return describe(TEXTS, "not_bootstrapped", progress="")
     wait = running.guard.describe_wait(waiting)
     found = describe(TEXTS, "not_bootstrapped", progress=f": {wait.reason}")
     return replace(found, remedy=wait.remedy)
+
+
+def _is_held_up(running: RunningGroup, waiting: BootstrapProgress) -> bool:
+    """Return True if starting other nodes is no remedy, because they have met or a store is in the way."""
+    return bool(running.guard.unlisted) or (waiting.candidates > 1 and not waiting.may_join)
 
 
 def restore_problems(view: View) -> Iterator[Problem]:

@@ -4,7 +4,9 @@ A cause hides its consequences. A node whose store is closed knows no leader, fo
 the store is reported.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
 
 from mosaik.consensus import View, last_resort
 from mosaik.protocol.reports.group import GroupReport, Problem
@@ -33,7 +35,7 @@ def find_problems(
     running: RunningGroup, view: View, report: GroupReport, health: TaskHealth | None
 ) -> tuple[Problem, ...]:
     """Return the problems of a group, the critical ones first."""
-    found = list(own_problems(running, view))
+    found = _local(own_problems(running, view))
     if report.log is not None and not (report.ended or view.quarantined or view.lost):
         found += _group_problems(running, view, report)
         if health is not None and report.online:  # Otherwise its tasks are those of the past.
@@ -44,14 +46,23 @@ def find_problems(
     if not report.ended:
         found = node.with_listen_problem(found, running)
         found = access.with_tickets(found, report)
-        found += access.local_problems(running)
-        found += store.place_problems(running)
+        found += _local(access.local_problems(running))
+        found += _local(store.place_problems(running))
     # A readiness probe quotes the first problem as its reason, which a background problem never is.
     found.sort(key=lambda each: each.is_background)
     # Each of these explains a split, and its remedy also ends that split.
     first = "awaiting_members", "stranded"
     found.sort(key=lambda each: (each.severity != "critical", each.code not in first))
     return tuple(found)
+
+
+def _local(found: Iterable[Problem]) -> list[Problem]:
+    return [replace(each, is_local=True) for each in found]
+
+
+def _catching_up(report: GroupReport) -> Problem:
+    found = problem("catching_up", progress=cluster.catch_up_progress(report))
+    return replace(found, is_local=True)
 
 
 def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
@@ -95,7 +106,11 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
     if report.online and not running.state.has_been_ready:
         yield problem("awaiting_vote")
     if view.leader is not None and not (report.members and view.bootstrapped):
-        yield problem("catching_up", progress=cluster.catch_up_progress(report))
+        yield _catching_up(report)
+        # A first voter that cannot list its backup holds up the bootstrap for all.
+        for member in report.members:
+            found = members.member_problems(running, member, report)
+            yield from (each for each in found if each.code == "member_backup_problem")
         return
     if not report.members:
         yield cluster.bootstrap_problem(running, view)
@@ -115,7 +130,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         yield problem(code, None, last_resort=last_resort(view.configuration), **counts)
     else:
         if not (report.online or is_disabled(running, view, running.node.peer)):
-            yield problem("catching_up", progress=cluster.catch_up_progress(report))
+            yield _catching_up(report)
         if report.online:  # A member that is catching up may have an old configuration.
             yield from cluster.restore_problems(view)
             yield from cluster.size_problems(running, view)
