@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any, Unpack
 
 import httpx
@@ -12,7 +13,7 @@ import httpx
 from mosaik import ConsensusConfig, GroupKey, Machine, Network, command
 from mosaik.machines import string_map
 from tests.support.fakes import FAST
-from tests.support.members import Settings
+from tests.support.members import AnyGroup, Settings
 
 ALONE = ConsensusConfig(bootstrap_delay=0.01, election_timeout=0.4, heartbeat_interval=0.1)
 #: A group that waits for two more nodes, and so never has a leader.
@@ -52,6 +53,26 @@ async def served_node(**options: Any) -> AsyncGenerator[tuple[Network, httpx.Asy
         http_client(f"http://{network.monitoring_address}") as http,
     ):
         yield network, http
+
+
+@asynccontextmanager
+async def configured_node(
+    directory: Path, *names: str
+) -> AsyncGenerator[tuple[Network, dict[str, AnyGroup]]]:
+    """Yield a monitored sole voter of configured groups, and those groups, joined in this order."""
+    text = '[network]\nname = "test"\n[consensus]\nbootstrap_expect = 1\nbootstrap_delay = 0.01\n'
+    for name in names:
+        GroupKey.generate().write_file(directory / f"{name}.key")
+        section = "group" if name == "default" else f"groups.{name}"
+        text += f'[{section}]\nkey_file = "{name}.key"\n'
+    path = directory / "mosaik.toml"
+    path.write_text(text)
+    async with Network.from_config(
+        path, data_dir=directory / "data", listen="127.0.0.1:0", monitoring="127.0.0.1:0"
+    ) as network:
+        groups = {name: network.join(name) for name in names}
+        await asyncio.gather(*(each.when().online() for each in groups.values()))
+        yield network, groups
 
 
 async def get_until(http: httpx.AsyncClient, path: str, status: int, text: str = "") -> str:

@@ -25,7 +25,14 @@ from mosaik.services.status.problems.catalog import problem
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
 from tests.groups.upgrades.releases import backfill, release
-from tests.monitoring.endpoint import ALONE, MONITORED, WAITING, Vault, new_group_on
+from tests.monitoring.endpoint import (
+    ALONE,
+    MONITORED,
+    WAITING,
+    Vault,
+    configured_node,
+    new_group_on,
+)
 from tests.replica.snapshots.sole_voter import QUICK
 from tests.services.operations.post_office import Office
 from tests.storage.snapshots.s3_server import KEY_ID, s3_url, serve_s3
@@ -201,11 +208,17 @@ async def test_mounted_page_shows_names_as_text_and_selects_among_groups(
             await server.close()
 
 
-async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_for_a_replay(
+async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_for_old_entries(
     page: Page,
 ) -> None:
     def report(
-        time: float, applied: int, counts: list[int], *, started: float = 0, online: bool = True
+        time: float,
+        applied: int,
+        counts: list[int],
+        *,
+        started: float = 0,
+        online: bool = True,
+        lag: int | None = 0,
     ) -> list[object]:
         counters = {"entries_applied": applied, "proposals_rejected": 0, "proposals_unknown": 0}
         histograms = {
@@ -213,7 +226,9 @@ async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_for_a_repl
             for name in ("commit", "sync", "apply")
         }
         activity = {"counters": counters, "commands": {}, **histograms}
-        return [{"group": "a", "time": time, "online": online, "activity": activity}, started]
+        leader = {"is_leader": True, "applied": None if lag is None else applied + lag}
+        group = {"group": "a", "time": time, "online": online, "applied": applied}
+        return [group | {"members": [leader], "activity": activity}, started]
 
     reports = [
         report(0, 100, [500, 0, 0]),
@@ -225,9 +240,18 @@ async def test_history_derives_rates_and_percentiles_and_leaves_a_gap_for_a_repl
         report(6, 50, [0, 0, 0], started=5.5, online=False),
         report(7, 9000, [0, 0, 0], started=5.5),
         report(8, 9005, [0, 0, 0], started=5.5),
+        # The node is stopped for 10 s. It answers before it hears from its leader, and then catches up.
+        report(18, 9105, [0, 0, 0], started=5.5, lag=None),
+        report(19, 9600, [0, 0, 0], started=5.5, lag=505),
+        report(20, 10200, [0, 0, 0], started=5.5, lag=5),
+        # Neither a steady lag nor a burst of the whole group leaves a gap.
+        report(21, 10250, [0, 0, 0], started=5.5, lag=300),
+        report(22, 10350, [0, 0, 0], started=5.5, lag=300),
+        report(23, 11350, [0, 0, 0], started=5.5, lag=300),
     ]
     gap = [None, None]
     points = [[100, 2], [0, None], gap, [7, 3], gap, gap, [5, None]]
+    points += [[10, None], gap, gap, [50, None], [100, None], [1000, None]]
     script = """async (reports) => {
         const history = new (await import("./dashboard/history.js")).History();
         reports.forEach((report) => history.add(...report));
@@ -292,6 +316,38 @@ async def test_long_names_wrap_on_a_phone(members: Members, page: Page) -> None:
             assert box is not None
             assert 100 < box["width"] < 390 - box["x"], card
         assert await page.evaluate("document.documentElement.scrollWidth") == 390
+
+
+async def test_list_shows_the_whole_name_of_each_group(page: Page, tmp_path: Path) -> None:
+    names = [*(f"orders-eu-west-1-shard-0{number}" for number in (1, 2, 3)), "w" * 64]
+    async with configured_node(tmp_path, *names) as (network, _):
+        await page.goto(f"http://{network.monitoring_address}/")
+        for width in (1280, 390):
+            await page.set_viewport_size({"width": width, "height": 800})
+            for name in names:
+                label = page.locator("#groups").get_by_text(name)
+                await expect(label).to_be_in_viewport(ratio=1)
+                assert await label.evaluate("it => it.scrollWidth <= it.clientWidth"), (width, name)
+            assert await page.evaluate("document.documentElement.scrollWidth") == width
+
+
+async def test_stale_page_shows_figures_only_under_the_url_of_their_group(
+    page: Page, tmp_path: Path
+) -> None:
+    figures, current = page.locator("#group"), page.locator("#groups [aria-current]")
+    async with configured_node(tmp_path, "users", "orders") as (network, groups):
+        await page.goto(f"http://{network.monitoring_address}/")
+        await expect(figures).to_contain_text(groups["users"].id.short)
+    await expect(page.get_by_role("status")).to_contain_text("stopped answering")
+    await expect(figures).to_be_visible()
+
+    await page.get_by_role("link", name="orders").click()
+    await expect(current).to_contain_text("orders")
+    await expect(figures).to_be_hidden()
+    await page.get_by_role("link", name="users").click()
+    await expect(figures).to_be_visible()
+    await page.evaluate("location.hash = 'orders'")
+    await expect(figures).to_be_hidden()
 
 
 @pytest.fixture

@@ -4,6 +4,8 @@
 export const MAX_SPAN = 300;
 /** The least seconds between two points. */
 const STEP = 0.5;
+/** The entries by which a healthy follower may trail its leader at the moment of a report. */
+const IN_FLIGHT = 10;
 
 export class History {
   /** Oldest first. A value is null where it is unknown, which leaves a gap in the chart. */
@@ -40,6 +42,14 @@ function hasRestarted(previous, report) {
   return report.time < previous.time || applied(report) < applied(previous);
 }
 
+/** Return whether the node applied old entries between two reports, as after a start, a pause or a partition. */
+function hasCaughtUp(previous, report) {
+  const [before, after] = [previous, report].map(({ members }) => members.find((each) => each.is_leader)?.applied ?? null);
+  // A node that has just resumed still counts as online, but has no word from its leader.
+  if (!previous.online || before === null) return true;
+  return after !== null && report.applied - previous.applied > 2 * (after - before) + IN_FLIGHT;
+}
+
 function pointBetween(previous, report) {
   const [before, after] = [previous.activity, report.activity];
   const rate = (name) => (after.counters[name] - before.counters[name]) / (report.time - previous.time);
@@ -47,8 +57,8 @@ function pointBetween(previous, report) {
   const commandRate = (name) => (total(after.commands[name]) - total(before.commands[name])) / (report.time - previous.time);
   const outcomeRate = (outcome) => (outcomeCount(after, outcome) - outcomeCount(before, outcome)) / (report.time - previous.time);
   const unserved = rate("proposals_rejected") + rate("proposals_unknown");
-  // Until it is online, a node applies old entries. Their rate says nothing about the load.
-  if (!previous.online && rate("entries_applied") > 0) return { time: report.time, failed: unserved };
+  // The rate of old entries says nothing about the load.
+  if (rate("entries_applied") > 0 && hasCaughtUp(previous, report)) return { time: report.time, failed: unserved };
   return {
     time: report.time,
     commands: new Map(Object.keys(after.commands).map((name) => [name, commandRate(name)])),

@@ -40,6 +40,8 @@ const charts = [
 
 /** The node's latest answer, or null. */
 let data = null;
+/** The fragment for which the node gave that answer. */
+let answeredFragment = "";
 /** Ends the pause between two polls. */
 let pollNow = () => {};
 
@@ -64,13 +66,13 @@ async function poll() {
     return;
   }
   data = answer;
+  answeredFragment = fragment;
   const [group] = data.node.groups;
   showNotices(noticesOf(data));
   update(element("node"), views.nodeView(data.node));
-  showGroupList();
+  showSelection();
   element("streams").hidden = !data.node.streams.length;
   update(element("streams-list"), data.node.streams.map(views.streamView));
-  element("group").hidden = !group;
   if (group) showGroup(group);
 }
 
@@ -82,8 +84,12 @@ function showNotices(notices) {
   if (document.title !== title) document.title = title;
 }
 
-function showGroupList() {
-  const selected = data.node.groups[0]?.group;
+/** Show the list of groups. Hide the figures unless they are of the group that the URL selects now. */
+function showSelection() {
+  if (!data) return;
+  const answered = data.node.groups[0]?.group;
+  const selected = location.hash === answeredFragment ? answered : location.hash.slice(1);
+  element("group").hidden = !answered || selected !== answered;
   element("groups").hidden = data.groups.every((each) => each.group === selected);
   const listed = views.matchingGroups(data.groups, element("groups-filter").value);
   const total = counted(data.groups.length, "group");
@@ -123,8 +129,11 @@ function showGroup(group) {
   for (const chart of charts) chart.show(activity.points, elections, group.time);
 }
 
-element("groups-filter").addEventListener("input", showGroupList);
-window.addEventListener("hashchange", () => pollNow());
+element("groups-filter").addEventListener("input", showSelection);
+window.addEventListener("hashchange", () => {
+  showSelection();
+  pollNow();
+});
 document.addEventListener("visibilitychange", () => pollNow());
 
 for (;;) {

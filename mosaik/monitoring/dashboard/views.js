@@ -42,8 +42,8 @@ export function groupLinkView({ group, machine, name, role, severity }, selected
     html(
       "a",
       { href: `#${group}`, "aria-current": group === selected && "true" },
+      html("span", { class: "name", title: name ? `${name} (${machine})` : machine }, name || machine),
       html("span", { class: `id dot ${severity ?? "ok"}` }, shortId(group)),
-      html("span", { class: "machine", title: name ? `${name} (${machine})` : machine }, name || machine),
       html("span", { class: "muted" }, severity ?? role),
     ),
   );
