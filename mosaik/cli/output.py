@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import sys
 import time
 from collections.abc import Generator, Iterable, Mapping, Sequence
@@ -237,8 +238,17 @@ def format_problems(report: GroupReport) -> list[str]:
         lines += ["", *wrap(text, _WIDTH, subsequent_indent="  ")]
     for problem in report.problems:
         text = printable(f"{problem.severity}: {problem.message} {problem.remedy}")
-        lines += ["", *wrap(text, _WIDTH, subsequent_indent="  ", break_on_hyphens=False)]
+        lines += ["", *wrap_advice(text)]
     return lines
+
+
+def wrap_advice(text: str) -> list[str]:
+    """Wrap a printable text, but keep each command on one line, because half of it may do something else."""
+    joined = re.sub(r"`mosaik [^`]+`", lambda command: command[0].replace(" ", "\0"), text)
+    lines = wrap(
+        joined, _WIDTH, subsequent_indent="  ", break_on_hyphens=False, break_long_words=False
+    )
+    return [line.replace("\0", " ") for line in lines]
 
 
 def format_count(count: int, noun: str) -> str:

@@ -20,6 +20,7 @@ from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
 from mosaik.protocol.calls.doubt import without_effect
 from mosaik.protocol.calls.results import Pending, Watch
+from mosaik.protocol.identity.config import GroupConfig, name_group_in
 from mosaik.protocol.reports.activity import Activity, IndexTimer
 from mosaik.protocol.reports.limits import NodeLimits
 from mosaik.protocol.reports.resources import ResourceReport
@@ -172,8 +173,10 @@ class StatePublisher:
         state: GroupState,
         bonds: BondTable,
         dead_voter_timeout: Callable[[], float],
+        config: GroupConfig,
     ) -> None:
         self._activity = activity
+        self._config = config
         self._dead_voter_timeout = dead_voter_timeout
         self._bonds = bonds
         self._state = state
@@ -377,6 +380,7 @@ class StatePublisher:
         elif kind is EventKind.QUORUM_LOST:  # The core knows no tickets, and may advise a recovery.
             remedy = self._state.expiries.quorum_remedy(self._state.configuration.value)
             message = f"{kind}. {remedy}" if remedy else message
+        message = name_group_in(message, self._config)
         self._activity.record(name, message, _LEVELS.get(kind, logging.INFO))
         if kind is EventKind.QUORUM_LOST:
             self._state.quorum_lost.set(True)

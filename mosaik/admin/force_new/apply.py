@@ -89,7 +89,7 @@ def apply_plan(
             raise StorageMismatch(
                 f"this node has a snapshot of entries after {plan.position.index}, which the plan would "
                 "lose. Make a new plan on this host, or with --snapshots. Leave out a store that this "
-                "plan has changed already, and run `mosaik log reset` on it",
+                "plan has changed already, and run `mosaik log reset URL --group ID` on it",
                 url=engine.url,
             )
         if not plan.is_chosen(recorded):

@@ -231,8 +231,8 @@ def _require_applied_kept(best: SurveyedLog, eligible: Sequence[SurveyedLog]) ->
             raise ConfigError(
                 f"the node of {each.record.url} has a snapshot up to entry {index} of term {term}, but "
                 f"{best.record.url} continued without that entry. The two cannot be merged. To keep the "
-                "snapshot, make the plan without the stores that continued, and run `mosaik log reset` on "
-                "them. To keep their log, move that snapshot away"
+                "snapshot, make the plan without the stores that continued, and run "
+                "`mosaik log reset URL --group ID` on them. To keep their log, move that snapshot away"
             )
 
 
@@ -284,7 +284,9 @@ def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> N
             "again, and make the plan with --rolled-back"
         )
     elif rolled_back:
-        advice += ". A node whose store was rolled back rejoins after `mosaik log reset`"
+        advice += (
+            ". A node whose store was rolled back rejoins after `mosaik log reset URL --group ID`"
+        )
     raise ConfigError(
         f"{len(surviving)} of {len(voters)} voters are left, which is a majority: start their "
         f"nodes, and the group continues without data loss{advice}"
@@ -322,7 +324,7 @@ def _require_one_cluster(logs: Sequence[SurveyedLog]) -> None:
     if len(clusters) > 1:
         raise ConfigError(
             f"these are logs of {len(clusters)} clusters, which hold different commands; "
-            "name the stores of the one to keep, and run `mosaik log reset` on the others"
+            "name the stores of the one to keep, and run `mosaik log reset URL --group ID` on the others"
         )
     if len({*replicas}) < len(replicas):
         raise ConfigError(

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from enum import IntEnum
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, Final
 
 import click
@@ -116,14 +116,18 @@ def status_of(error: BaseException | None) -> Exit:
     return _STATUSES.get(type(error), Exit.FAILED)
 
 
-def with_operator(body: Body) -> Callable[..., int]:
-    """Give a command the connection options, and call it with an `Operator` as its first argument."""
+def with_operator(body: Body, *, lists_others: bool = False) -> Callable[..., int]:
+    """Give a command the connection options, and call it with an `Operator` as its first argument.
+
+    With ``lists_others``, the command also gets ``other_groups``. It maps the name of each other configured
+    group to a function that reads its connection settings.
+    """
 
     async def run(_: Config, settings: Settings, group_id: str, **options: Any) -> int | None:
         async with Operator(**settings, group=group_id) as operator:
             return await body(operator, **options)
 
-    return connected_command(body, run, takes_id=True)
+    return connected_command(body, run, takes_id=True, lists_others=lists_others)
 
 
 def with_keys(body: Body) -> Callable[..., int]:
@@ -187,6 +191,7 @@ def connected_command(
     *,
     takes_id: bool = False,
     is_node: bool = False,
+    lists_others: bool = False,
 ) -> Callable[..., int]:
     """Return a command with the help of ``body`` and the connection options, which calls ``run``."""
 
@@ -209,6 +214,14 @@ def connected_command(
                 options["others"] = [
                     _read_settings(config.for_group(name), overrides) for name in names
                 ]
+            if lists_others:
+                options["other_groups"] = {
+                    name: partial(_read_settings, config.for_group(name), overrides)
+                    for name in config.group_names
+                    if name != group or collection is not None
+                    # With --key-file, the configured keys may be those of another cluster.
+                    if not overrides["group.key_file"]
+                }
             if takes_id:
                 config, options["group_id"] = select_group(config, group)
             else:

@@ -4,11 +4,15 @@ import asyncio
 import json
 import sys
 import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from shlex import quote
 from typing import Final, NoReturn
 
 import click
 import msgspec
 
+from mosaik._util.commands import for_group
 from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.echo import echo
@@ -21,9 +25,11 @@ from mosaik.cli.output import (
     print_lines,
     print_result,
     print_warning,
+    wrap_advice,
 )
 from mosaik.client.operator import Operator
-from mosaik.errors import DialError
+from mosaik.client.settings import Settings
+from mosaik.errors import ConfigError, DialError, InvalidTicket, MosaikError, PermissionDenied
 from mosaik.protocol.reports.backup import format_utc
 from mosaik.protocol.reports.group import GroupReport
 from mosaik.protocol.reports.sweeps import SweepReport, describe_sweep
@@ -34,9 +40,11 @@ _WATCH_INTERVAL: Final = 1.0
 _WAIT_INTERVAL: Final = 0.25
 _MIB: Final = 1 << 20
 
+_OtherGroups = Mapping[str, Callable[[], Settings]]
+
 
 @click.command()
-@with_operator
+@partial(with_operator, lists_others=True)
 @click.option("--watch", is_flag=True, help="Repeat every second until interrupted.")
 @click.option(
     "--wait",
@@ -48,7 +56,12 @@ _MIB: Final = 1 << 20
 )
 @json_option
 async def status(
-    operator: Operator, watch: bool, wait: float | None, voters: int | None, as_json: bool
+    operator: Operator,
+    other_groups: _OtherGroups,
+    watch: bool,
+    wait: float | None,
+    voters: int | None,
+    as_json: bool,
 ) -> int:
     """Show a group's members, their lag, and any problems.
 
@@ -61,7 +74,9 @@ async def status(
     follow each other without a pause. A busy application lowers that bandwidth, because the member reads at
     most 256 KiB from a connection in each iteration of its event loop.
 
-    Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
+    Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report. Without
+    these two options, it also names the other configured groups that have a problem. They do not change the
+    exit status.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem,
     every member has caught up, and all voters are connected to each other. Problems of calls, timers, tasks,
@@ -79,9 +94,32 @@ async def status(
     else:
         report, obstacle = await _wait_until_healthy(operator, wait, voters or 1)
     print_result(report, _lines(report), as_json=as_json)
+    if not as_json:
+        asked = (_describe_other(name, read, report.group) for name, read in other_groups.items())
+        for text in filter(None, await asyncio.gather(*asked)):
+            print_lines(["", *wrap_advice(text)])
     if obstacle is not None:
         print_warning(f"the group is not healthy after {wait:g} s: {printable(obstacle)}")
     return Exit.OK if report.has_quorum and obstacle is None else Exit.FAILED
+
+
+async def _describe_other(name: str, read_settings: Callable[[], Settings], shown: str) -> str:
+    """Return a notice if this configured group has a problem and its id is not ``shown``, or else "".
+
+    Each group is asked with its own key, so that the key of one tells nothing about the others.
+    """
+    try:
+        async with Operator(**read_settings()) as operator:
+            report = await operator.status()
+    except ConfigError, InvalidTicket, PermissionDenied:
+        return ""  # This operator may be in charge of only some groups.
+    except MosaikError:
+        state = "does not answer"
+    else:
+        if report.group == shown or not report.problems:
+            return ""
+        state = f"has a {'critical ' * (report.problems[0].severity == 'critical')}problem"
+    return for_group(f"The group {name} {state}; see `mosaik status`.", b"", section=name)
 
 
 async def _wait_until_healthy(
@@ -156,7 +194,7 @@ def _lines(report: GroupReport) -> list[str]:
         machine = f"{printable(report.name)}, {machine}"
     tolerated = (sum(member.role == "voter" for member in report.members) - 1) // 2
     warning = ["", "With fewer than three voters, the group tolerates no failure."]
-    rotating = ["", "Two group keys are accepted; see `mosaik key rotate status`."]
+    rotating = ["", f"Two group keys are accepted; see `mosaik key rotate status{_selection()}`."]
     return [
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
@@ -172,6 +210,14 @@ def _lines(report: GroupReport) -> list[str]:
         *(rotating if len(report.keys) > 1 else []),
         *(warning if health == "healthy" and not tolerated else []),
     ]
+
+
+def _selection() -> str:
+    """Return the options with which this command has selected its group, each after a space."""
+    context = click.get_current_context(silent=True)
+    passed = context.params if context else {}
+    names = (each for each in ("collection", "group") if passed.get(each))
+    return "".join(f" --{name} {quote(passed[name])}" for name in names)
 
 
 def format_sweep(sweep: SweepReport) -> str:

@@ -187,12 +187,13 @@ def backup(
 _NEW_CLUSTER_WARNING: Final = (
     "This node will be the only voter. Do this only if the old cluster will not run again:",
     "acknowledged writes that are not in this backup will be lost. Its other members join",
-    "the new one with an empty log. If they have data, set it aside or run `mosaik log reset`.",
+    "the new one with an empty log. If they have data, set it aside or run",
+    "`mosaik log reset URL --group ID`.",
 )
 _REWIND_WARNING: Final = (
     "This node will be the only voter. Acknowledged writes after the point will be lost.",
-    "Stop the other members. Set their data aside, or run `mosaik log reset` on them,",
-    "so that they join the new cluster.",
+    "Stop the other members. Set their data aside, or run",
+    "`mosaik log reset URL --group ID` on them, so that they join the new cluster.",
 )
 
 

@@ -25,6 +25,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from mosaik._util.commands import for_group
 from mosaik._util.logging import get_logger
 from mosaik._version import __version__
 from mosaik.consensus import View
@@ -236,11 +237,12 @@ class StateDigests:
         self.diverged[peer] = index
         log.error(
             "%s: the states of %s (this node) and %s differ at index %d. %s is not deterministic, or "
-            "its state was changed outside apply(). Fix that, then run `mosaik log reset` on the "
+            "its state was changed outside apply(). Fix that, then run %s on the "
             "member whose state is wrong",
             self._port.name,
             self._port.peer.short,
             peer.short,
             index,
             type(self._machine).__name__,
+            for_group("`mosaik log reset`", self._port.config.group_id),
         )

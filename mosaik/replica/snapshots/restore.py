@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
 from mosaik._system.shortage import is_shortage
+from mosaik._util.commands import for_group
 from mosaik._util.logging import get_logger
 from mosaik.consensus import View
 from mosaik.errors import (
@@ -107,7 +108,9 @@ class Restorer:
                     f"the log is pruned up to index {view.pruned_index}, and no snapshot can replace "
                     f"those entries: {problem}. If [snapshots] url has changed, copy the files there or "
                     "change it back. Otherwise put the snapshot back, restore a backup, or run "
-                    "`mosaik log reset` to rejoin as a new member"
+                    + for_group(
+                        "`mosaik log reset` to rejoin as a new member", self._port.config.group_id
+                    )
                 ) from problem
 
     def _require_whole_log(self) -> None:

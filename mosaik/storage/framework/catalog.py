@@ -273,8 +273,8 @@ def rolled_back_error(url: str, found: str) -> UnexpectedStore:
     """Return the error for a store that was rolled back or replaced, so that the node cannot continue."""
     return UnexpectedStore(
         f"{url} was rolled back or replaced while this node ran: it holds {found}. Bring back the "
-        "newer store and restart. If there is none and the group works without this node, run "
-        "`mosaik log reset`; otherwise stop all nodes and run `mosaik recover plan --rolled-back`",
+        "newer store and restart. If there is none, run `mosaik log reset URL --group ID` for each group "
+        "that works without this node; otherwise stop all nodes and run `mosaik recover plan --rolled-back`",
         expected=url,
         found=found,
     )

@@ -39,7 +39,7 @@ from mosaik.storage.framework.state import LogState, TermStarts, log_id_of, star
 
 _REMEDY: Final = (
     "or, if the group still works without this node, rejoin as a new member with `mosaik "
-    "log reset`. If it does not, reset nothing: `mosaik recover plan` finds what is left"
+    "log reset URL --group ID`. If it does not, reset nothing: `mosaik recover plan` finds what is left"
 )
 
 

@@ -42,7 +42,8 @@ def refuse_shorter_log(
     return UnexpectedStore(
         f"not serving, because this sole voter's log ends at index {last_index}, but its backup ends at "
         f"{newest.end}. The store was probably rolled back, and lacks acknowledged commands. If the group "
-        "has gained voters since, and they still run, rejoin with `mosaik log reset`. Otherwise "
+        "has gained voters since, and they still run, rejoin with "
+        f"`mosaik log reset --group {chain.group}`. Otherwise "
         f"set the data directory and the store aside, and run `mosaik log restore {quote(url)} "
         f"--new-cluster --group {chain.group} --cluster {chain.cluster}`, and likewise for the node's "
         f"other groups. {_describe_later_cluster(related, newest)}To serve this log anyway, as "

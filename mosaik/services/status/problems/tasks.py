@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from itertools import islice
+from shlex import quote
 from typing import Final
 
 from mosaik.protocol.reports.group import GroupReport, Problem
@@ -49,8 +50,8 @@ TEXTS: Final = {
     "task_paused": (
         "warning",
         "The task {name} is paused, because {reason}. Calls waiting: {count:,}.",
-        "`mosaik task list --function {name}` shows its calls. Remove the cause, and use "
-        "`mosaik task resume`.",
+        "`mosaik task list --function {word}` shows its calls. Remove the cause, and use "
+        "`mosaik task resume {word}`.",
     ),
     "task_suspected": (
         "warning",
@@ -185,7 +186,14 @@ def task_problems(tasks: TaskHealth, *, is_leader: bool) -> Iterator[Problem]:
     for each in counts.functions:
         if each.paused:
             reason = _PAUSE_REASONS[each.paused]
-            yield describe(TEXTS, "task_paused", name=each.name, reason=reason, count=each.waiting)
+            yield describe(
+                TEXTS,
+                "task_paused",
+                name=each.name,
+                word=quote(each.name),
+                reason=reason,
+                count=each.waiting,
+            )
     if task := tasks.suspect:
         yield describe(TEXTS, "task_suspected", name=task.name, count=task.lost_runs)
     if task := tasks.failed:
