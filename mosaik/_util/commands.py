@@ -13,9 +13,11 @@ from typing import Final
 _ON_STORE: Final = r"log (dump|rebind|reset|restore)|recover plan"
 #: These connect to the group, and take its configured name or its id.
 _CONNECTED: Final = (
-    r"status|backup|snapshot|reconfigure|upgrade|purge|schema check|key (revoke|rotate (finish|status))"
-    r"|(leader|member|state|task|timer) [a-z]+"
+    r"status|backup|snapshot|reconfigure|upgrade|purge|key (revoke|rotate (finish|status))"
+    r"|(leader|member|task|timer) [a-z]+"
 )
+#: These do too, but have no ``--collection``.
+_OF_MACHINE: Final = r"schema check|state [a-z]+"
 #: These take only a configured name, or else the group's key.
 _BY_KEY: Final = r"execute|query|locks?|key issue|(kv|stream) [a-z]+"
 
@@ -43,6 +45,7 @@ def for_group(
     selectors = {
         _ON_STORE: by_id,
         _CONNECTED: by_name or unnamed,
+        _OF_MACHINE: by_name or by_id,
         _BY_KEY: by_name or "--key-file KEY_FILE",
         "drill": by_name,
     }

@@ -13,7 +13,7 @@ from typing import Any
 import click
 import pytest
 
-from mosaik import ConsensusConfig, GroupKey, Machine, Network, command, task
+from mosaik import ConsensusConfig, GroupKey, Machine, Network, TaskRun, command, task
 from mosaik._util.commands import for_group
 from mosaik.cli import main
 from mosaik.cli.app import cli
@@ -93,14 +93,15 @@ def test_command_is_not_split_between_lines() -> None:
     assert any(reset in line for line in wrap_advice(f"Stop the node, run {reset}, and start it."))
 
 
-class Orders(Machine, name="orders"):
+@task(attempts=1)
+async def charge(run: TaskRun) -> None:
+    raise RuntimeError("declined")
+
+
+class Orders(Machine, name="orders", tasks=[charge]):
     @command
     def place(self) -> None:
-        self.start(type(self).charge())
-
-    @task(attempts=1)
-    async def charge(self) -> None:
-        raise RuntimeError("declined")
+        charge.enqueue()
 
 
 CONFIG = """
@@ -174,7 +175,7 @@ async def test_pasted_reset_of_the_default_group_keeps_the_other(
 ) -> None:
     async with two_groups(monkeypatch, tmp_path) as (default, _):
         port, group = default._running.port, default.id.hex()
-        port.core.quarantine("planted by the test")
+        port.core._core.quarantine("planted by the test")
         [reset] = commands_in((await problem_of(default, "quarantined")).remedy)
     capsys.readouterr()
     assert await asyncio.to_thread(main, [*reset, "--yes", "--json"]) == 0

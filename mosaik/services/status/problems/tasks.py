@@ -50,8 +50,8 @@ TEXTS: Final = {
     "task_paused": (
         "warning",
         "The task {name} is paused, because {reason}. Calls waiting: {count:,}.",
-        "`mosaik task list --function {word}` shows its calls. Remove the cause, and use "
-        "`mosaik task resume {word}`.",
+        "`mosaik task list --function {function}` shows its calls. Remove the cause, and use "
+        "`mosaik task resume {function}`.",
     ),
     "task_suspected": (
         "warning",
@@ -190,7 +190,7 @@ def task_problems(tasks: TaskHealth, *, is_leader: bool) -> Iterator[Problem]:
                 TEXTS,
                 "task_paused",
                 name=each.name,
-                word=quote(each.name),
+                function=quote(each.name),
                 reason=reason,
                 count=each.waiting,
             )
