@@ -38,6 +38,7 @@ from tests.services.operations.post_office import Office
 from tests.storage.snapshots.s3_server import KEY_ID, s3_url, serve_s3
 from tests.support.fakes import FakeStore
 from tests.support.members import Members, Settings
+from tests.support.probes import replica_of
 
 pytestmark = [
     pytest.mark.slow,
@@ -125,6 +126,17 @@ async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stoppin
         await expect(health).to_contain_text(f"This node ({shown.peer.short}) stopped answering")
         await shown.start()
         await expect(health).to_contain_text("The group has no quorum")
+
+
+async def test_member_that_the_others_call_unhealthy_is_not_green_on_its_own_page(
+    members: Members, page: Page
+) -> None:
+    _, unhealthy, _ = await members.form(3, consensus={})
+    replica_of(unhealthy.group).snapshots.last_error = "OSError"
+    await page.goto(f"http://{unhealthy.network.monitoring_address}/")
+    for member in members:
+        row = page.get_by_role("row").filter(has_text=member.peer.short)
+        await expect(row).to_contain_text("Unhealthy" if member is unhealthy else "Connected")
 
 
 async def test_page_shows_the_sizes_of_attributes_and_no_values(

@@ -116,9 +116,11 @@ function stateOf(member, group, disabledBy) {
   if (disabledBy && member.peer === group.peer) return [capitalized(disabledBy.replaceAll("_", " ")), "critical"];
   if (member.is_foreign) return ["Other cluster", "critical"];
   if (!member.bonded) return ["Unreachable", "critical"];
-  const problem = group.problems.find((each) => each.peer === member.peer);
+  const problem = group.problems.find((each) => (each.is_local ? group.peer : each.peer) === member.peer);
   if (!problem) return ["Connected", "ok"];
   const names = {
+    catching_up: "Lagging",
+    state_behind: "Lagging",
     member_lagging: "Lagging",
     member_state_behind: "Lagging",
     member_unreachable: "Unreachable",
