@@ -168,6 +168,8 @@ async def test_impossible_value_is_refused_with_what_the_field_takes(state):
         "rights=EXECUTE": "1, 2",
         "channel=post": "sms",
         "price=10,5": "Decimal such as 10.50",
+        "price=1,050": "Decimal such as 10.50",
+        "seats=1.000.000": "int such as 12",
         "seats=false": "int such as 12",
         "limit=many": "null",
         "is_paid=maybe": "bool",

@@ -33,6 +33,7 @@ from mosaik.machines.schema.model import (
     tag_of,
 )
 from mosaik.protocol.calls.cells.reader import CellReader
+from mosaik.protocol.calls.cells.spellings import respell_number
 
 #: The classes that a text is converted to, by their names in a schema, with an example of each.
 _EXAMPLES: Final[dict[type, str]] = {
@@ -205,6 +206,9 @@ class Operand:
         if cls in _PRINTED and _PRINTED[cls].fullmatch(self._bare):
             return _UNREADABLE  # 0x00 is Base64 too.
         cell = self.text if cls in (bool, int, float) else self._bare
+        marks = [it for it in ("point", "comma") if respell_number(cell.strip(), it)]
+        if cls in (int, float, Decimal) and marks == ["comma"]:
+            return _UNREADABLE  # No column tells what it means, and 10,5 may be meant as a list.
         try:
             return CellReader(cls, is_optional=False, is_text=True).read(unescape_formula(cell))
         except ValueError, RecursionError:
