@@ -88,7 +88,9 @@ class Scene:
 
     async def follow(self, obstacle: str) -> None:
         by_id = {each.peer.short: each for each in self.members}
-        if found := re.search(r"delete them and run `mosaik member forget (\w+)`", obstacle):
+        if found := re.search(
+            r"delete them and run `mosaik member forget (\w+) --group \w+`", obstacle
+        ):
             shutil.rmtree(by_id[found[1]].directory)
             await self.operator.forget(found[1])
         elif found := re.match(r"(\w+) is unavailable; start it", obstacle):
@@ -98,7 +100,7 @@ class Scene:
         elif found := re.search(r"delete those whose names begin with ([\w-]+)", obstacle):
             for path in (self.directory / "bucket").glob(f"{found[1]}*"):
                 path.unlink()
-        elif "correct the rows that `mosaik status` names" in obstacle:
+        elif "correct the rows that `mosaik status --group " in obstacle:
             group = self.members[0].group
             await group.execute(Accounts.put(["twin"]))
             await until(lambda: not list_sweeps(replica_of(group)), 60)

@@ -101,7 +101,7 @@ async def test_unlisted_member_fails_the_purge_until_it_is_written_off(
         assert await operator.forget(last.peer.short) == last.peer
         report = await operator.purge()
         assert (report.is_complete, report.outstanding, report.unlisted) == (False, (), 1)
-        assert "`mosaik member forget unlisted`" in report.obstacles[0]
+        assert "`mosaik member forget unlisted --group " in report.obstacles[0]
         await operator.forget("unlisted")
         assert (await operator.purge_status()).is_complete
 

@@ -153,7 +153,7 @@ async def test_failed_task_and_timer_fail_the_purge_until_they_are_cancelled(
     while not (await group.tasks.list(state="failed") and (await group.timers.list())[0].failures):
         await asyncio.sleep(0.05)
     of_task, of_timer = (await group.purge()).obstacles
-    assert "`mosaik task cancel --function greet --failed`" in of_task
+    assert f"`mosaik task cancel --function greet --failed --group {group.id.short}`" in of_task
     assert "failing timers of erase (1)" in of_timer
     assert holders(tmp_path)
     await group.tasks.cancel(function="greet", state="failed")
