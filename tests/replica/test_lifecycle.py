@@ -195,7 +195,8 @@ async def test_leave_raises_when_log_cannot_be_deleted(
         raise StorageFull("planted by the test")
 
     monkeypatch.setattr(OpenedLog, "delete", full)
-    with pytest.raises(StorageUnavailable, match="mosaik log reset") as error:
+    reset = f"`mosaik log reset .+ --group {leaving.group.id.short}`"
+    with pytest.raises(StorageUnavailable, match=reset) as error:
         await leaving.group.leave()
     assert isinstance(error.value.__cause__, StorageFull)
 

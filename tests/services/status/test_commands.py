@@ -22,6 +22,7 @@ from mosaik.machines import Counter
 from mosaik.protocol.identity.config import GroupConfig, name_group_in
 from mosaik.services.status.limits import __file__ as limits_file
 from mosaik.services.status.problems.catalog import CATALOG
+from tests.support.probes import replica_of
 
 GROUP = bytes(range(32))
 ID = GROUP.hex()[:10]
@@ -174,7 +175,7 @@ async def test_pasted_reset_of_the_default_group_keeps_the_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with two_groups(monkeypatch, tmp_path) as (default, _):
-        port, group = default._running.port, default.id.hex()
+        port, group = replica_of(default).port, default.id.hex()
         port.core._core.quarantine("planted by the test")
         [reset] = commands_in((await problem_of(default, "quarantined")).remedy)
     capsys.readouterr()

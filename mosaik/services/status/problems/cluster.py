@@ -93,8 +93,8 @@ TEXTS: Final = {
         "critical",
         "The group is split into clusters that hold different commands: {clusters}.",
         "They cannot be merged. Stop the clients, and choose the cluster to keep. Stop all nodes of the "
-        "others, and run `mosaik log backup` and `mosaik log reset` on each. Then list the chosen nodes "
-        'under bootstrap, and start them again. See "Split cluster" in the runbook.',
+        "others, and run `mosaik log backup FILE` and `mosaik log reset URL` on each. Then list the "
+        'chosen nodes under bootstrap, and start them again. See "Split cluster" in the runbook.',
     ),
     "stranded": (
         "critical",

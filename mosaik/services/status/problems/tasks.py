@@ -61,8 +61,8 @@ TEXTS: Final = {
     "task_failed": (
         "warning",
         "Tasks have failed and are set aside: {count:,}. One is `{name}`, with {error}.{sequel}",
-        "`mosaik task list --failed` has the errors. Remove the cause, and use `mosaik task retry` or "
-        "`mosaik task cancel`.",
+        "`mosaik task list --failed` has the errors. Remove the cause, and use "
+        "`mosaik task retry --failed` or `mosaik task cancel --failed`.",
     ),
     "periodic_task_failed": (
         "warning",
