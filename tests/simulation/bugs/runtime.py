@@ -336,7 +336,7 @@ def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Request, "on_applied", applied)
 
 
-@bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"one-way partition": 2.0, "pause": 2.0})
+@bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"connection reset": 20.0}, clients=16)
 def cached_result_is_dropped_at_once(patch: pytest.MonkeyPatch) -> None:
     """The table records that a command was applied, but not its result."""
 
