@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from mosaik._system.memory import resident_bytes
 from mosaik._version import __version__
+from mosaik.config import DEFAULT_GROUP
 from mosaik.discovery import Discovery
 from mosaik.protocol.reports.activity import ActivityReport, Histogram, Latencies
 from mosaik.protocol.reports.group import GroupReport, Problem
@@ -113,6 +114,8 @@ class Monitor:
         #: The builds that threads have requested, by the arguments of `inspect`.
         self._builds: dict[_Request, Future[NodeStatus]] = {}
         self._is_closed = False
+        #: The ids of the groups of `[group]` at the last status. Their reports have no name.
+        self._default_groups: frozenset[str] = frozenset()
         own = discovery.catalog().local().entry
         self._last = NodeStatus(
             peer=own.peer.hex(),
@@ -240,6 +243,12 @@ class Monitor:
     def _complete(self, reports: list[GroupReport], totals: Totals) -> NodeStatus:
         catalog = self._discovery.catalog()
         resources = self._roster.resources.reports()
+        configs = (each.config for each in self._roster.groups())
+        self._default_groups = frozenset(
+            each.group_id.hex()
+            for each in configs
+            if each._section == DEFAULT_GROUP  # pyright: ignore[reportPrivateUsage]
+        )
         self._last = replace(
             self._last,
             addresses=catalog.local().entry.addresses,

@@ -32,6 +32,7 @@ from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
 from tests.monitoring.endpoint import (
     ALONE,
     WAITING,
+    configured_node,
     get_until,
     http_client,
     new_group_on,
@@ -113,6 +114,30 @@ async def test_group_without_a_leader_fails_readiness_but_not_liveness(members: 
         selected = await http.get("/status", params={"group": waiting.id.short})
         assert [each["group"] for each in selected.json()["groups"]] == [waiting.id.hex()]
         assert (await http.get("/status?group=none")).status_code == 404
+
+
+@pytest.mark.parametrize("names", [["default"], ["orders", "default"], ["orders"]], ids="+".join)
+async def test_name_default_selects_only_the_group_of_the_section_group(
+    members: Members, tmp_path: Path, names: list[str]
+) -> None:
+    async with (
+        configured_node(tmp_path, *names) as (network, groups),
+        http_client(f"http://{network.monitoring_address}") as http,
+    ):
+        # This group has no name either, and is never ready.
+        await members.join(new_group_on(network, consensus=WAITING, storage="memory"))
+        for name in ("default", "orders"):
+            ready, status, data = [
+                await http.get(path, params={"group": name})
+                for path in ("/readyz", "/status", "/dashboard/data")
+            ]
+            shown = [each["group"] for each in data.json()["node"]["groups"]]
+            if name in groups:
+                assert ready.text == "ok\n"
+                assert shown == [groups[name].id.hex()]
+                assert [each["group"] for each in status.json()["groups"]] == shown
+            else:
+                assert (ready.status_code, status.status_code, shown) == (503, 404, [])
 
 
 async def test_online_learner_fails_readiness_until_it_votes(members: Members) -> None:

@@ -330,6 +330,17 @@ async def test_long_names_wrap_on_a_phone(members: Members, page: Page) -> None:
         assert await page.evaluate("document.documentElement.scrollWidth") == 390
 
 
+@pytest.mark.parametrize("names", [["default"], ["orders", "default"]], ids="+".join)
+async def test_fragment_default_selects_the_group_of_the_section_group(
+    page: Page, tmp_path: Path, names: list[str]
+) -> None:
+    async with configured_node(tmp_path, *names) as (network, groups):
+        await page.goto(f"http://{network.monitoring_address}/#default")
+        await expect(page.locator("#members-note")).to_contain_text(groups["default"].id.short)
+        await expect(page.locator("#groups [aria-current]")).to_contain_text("default")
+        await expect(page.locator("#group")).to_be_visible()
+
+
 async def test_list_shows_the_whole_name_of_each_group(page: Page, tmp_path: Path) -> None:
     names = [*(f"orders-eu-west-1-shard-0{number}" for number in (1, 2, 3)), "w" * 64]
     async with configured_node(tmp_path, *names) as (network, _):
