@@ -5,8 +5,7 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
-from io import BufferedIOBase, BufferedReader
+from io import BufferedIOBase, BufferedReader, FileIO
 from pathlib import Path
 from tempfile import TemporaryFile, gettempdir
 from typing import Any, Final
@@ -31,15 +30,15 @@ _OPENER: Final = LastingExecutor(1, "mosaik-import", exit_wait=0)
 async def open_seekable(path: Path) -> AsyncGenerator[BufferedIOBase]:
     """Open a file. For a pipe, give a copy in a temporary file that has no name and no other reader."""
     # A pipe can block for any time, and a signal must end the import meanwhile.
-    in_thread = partial(asyncio.get_running_loop().run_in_executor, _OPENER)
-    with await in_thread(partial(open, path, "rb", buffering=0)) as file:
+    in_thread = asyncio.get_running_loop().run_in_executor
+    with await in_thread(_OPENER, FileIO, path) as file:
         if file.seekable():
             with BufferedReader(file) as buffered:
                 yield buffered
             return
         with TemporaryFile() as copy:
             with progress_bar("copying", None, "bytes") as bar:
-                while chunk := await in_thread(file.read, _COPY_BYTES):
+                while chunk := await in_thread(_OPENER, file.read, _COPY_BYTES):
                     try:
                         bar(copy.write(chunk))
                         copy.flush()
