@@ -24,6 +24,7 @@ from mosaik.cli.output import (
     print_warning,
     progress_bar,
 )
+from mosaik.cli.selection import selection
 from mosaik.client.operator import Operator
 from mosaik.encoding.digest import describe_group
 from mosaik.errors import GroupTerminated, MosaikError, OutcomeUnknown
@@ -87,7 +88,8 @@ async def remove(operator: Operator, peer: str, as_json: bool) -> None:
     removed = await operator.remove(peer)
     text = (
         f"removed {removed.short}\n"
-        f"If it has left files, a purge waits for it until `mosaik member forget {removed.short}`."
+        f"If it has left files, a purge waits for it until "
+        f"`mosaik member forget {removed.short}{selection()}`."
     )
     print_result({"removed": removed.hex()}, text, as_json=as_json)
 

@@ -28,6 +28,7 @@ from mosaik.cli.cluster.clients import with_client
 from mosaik.cli.cluster.connection import Exit
 from mosaik.cli.options import Duration
 from mosaik.cli.output import print_warning
+from mosaik.cli.selection import selection
 from mosaik.client import Client
 from mosaik.coordination import Lock, LockLease
 from mosaik.coordination.lease import TRUSTED_FRACTION
@@ -84,8 +85,8 @@ async def lock(
         await lease.release()
     if status is None:
         raise LeaseLost(
-            f"the lock {name!r} was lost, so the command was stopped; check `mosaik status`, or use "
-            "a longer --ttl"
+            f"the lock {name!r} was lost, so the command was stopped; check "
+            f"`mosaik status{selection()}`, or use a longer --ttl"
         )
     return status
 

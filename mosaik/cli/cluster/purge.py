@@ -9,6 +9,7 @@ from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option, yes_option
 from mosaik.cli.output import confirm, format_table, print_result, print_warning, progress_bar
+from mosaik.cli.selection import selection
 from mosaik.client.operator import Operator
 from mosaik.protocol.operators.purge_waiting import is_awaited
 from mosaik.protocol.reports.backup import BackupPurgeReport, format_utc
@@ -101,7 +102,7 @@ def _format_backup(backup: BackupPurgeReport | None) -> list[str]:
     if backup is not None and backup.erased_at is not None:
         return [
             f"the backup in {backup.url} holds erased values until {format_utc(backup.erased_at)}; "
-            "to delete them now, run `mosaik purge --backups`"
+            f"to delete them now, run `mosaik purge --backups{selection()}`"
         ]
     if backup is not None and backup.state == "done" and not backup.other_chains:
         return [f"the backup in {backup.url} holds none of the erased values"]

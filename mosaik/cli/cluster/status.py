@@ -6,7 +6,6 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from shlex import quote
 from typing import Final, NoReturn
 
 import click
@@ -27,6 +26,7 @@ from mosaik.cli.output import (
     print_warning,
     wrap_advice,
 )
+from mosaik.cli.selection import selection
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings
 from mosaik.errors import ConfigError, DialError, InvalidTicket, MosaikError, PermissionDenied
@@ -194,7 +194,7 @@ def _lines(report: GroupReport) -> list[str]:
         machine = f"{printable(report.name)}, {machine}"
     tolerated = (sum(member.role == "voter" for member in report.members) - 1) // 2
     warning = ["", "With fewer than three voters, the group tolerates no failure."]
-    rotating = ["", f"Two group keys are accepted; see `mosaik key rotate status{_selection()}`."]
+    rotating = ["", f"Two group keys are accepted; see `mosaik key rotate status{selection()}`."]
     return [
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
@@ -210,14 +210,6 @@ def _lines(report: GroupReport) -> list[str]:
         *(rotating if len(report.keys) > 1 else []),
         *(warning if health == "healthy" and not tolerated else []),
     ]
-
-
-def _selection() -> str:
-    """Return the options with which this command has selected its group, each after a space."""
-    context = click.get_current_context(silent=True)
-    passed = context.params if context else {}
-    names = (each for each in ("collection", "group") if passed.get(each))
-    return "".join(f" --{name} {quote(passed[name])}" for name in names)
 
 
 def format_sweep(sweep: SweepReport) -> str:

@@ -8,6 +8,7 @@ from mosaik.cli.cluster.values import format_value
 from mosaik.cli.echo import echo
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_result, print_warning
+from mosaik.cli.selection import selection
 from mosaik.groups import GroupKey
 from mosaik.network import Network
 from mosaik.primitives.peer import PeerEntry
@@ -64,7 +65,9 @@ async def tail(node: Network, key: GroupKey | None, name: str, count: int | None
         print_warning(f"the key opens no stream {name!r}; any node can feed this public one")
         key = None
     if name not in _producers(node, key):
-        print_warning(f"no node produces {name!r} with this key; see `mosaik stream list`")
+        print_warning(
+            f"no node produces {name!r} with this key; see `mosaik stream list{selection()}`"
+        )
         return Exit.NOT_FOUND
     builder = node.streams().consumer(object, name=name, key=key, public=key is None)
     consumer = builder.on_gap(_print_gap).build()

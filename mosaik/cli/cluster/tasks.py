@@ -10,6 +10,7 @@ from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.cluster.timers import format_due, limit_option
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_remote, format_table, print_result
+from mosaik.cli.selection import selection
 from mosaik.client.operator import Operator
 from mosaik.errors import ConfigError, RemoteTraceback
 from mosaik.protocol.reports.tasks import TASK_STATES, TaskReport
@@ -154,7 +155,7 @@ def _report(verb: str, count: int, id: str | None, noun: str, as_json: bool) -> 
     is_missing = id is not None and not count
     text = f"{verb} {count:,} task{'s' * (count != 1)}"
     if is_missing:
-        text = f"no {noun} has the id {id!r}; `mosaik task list` shows the full ids"
+        text = f"no {noun} has the id {id!r}; `mosaik task list{selection()}` shows the full ids"
     print_result({verb: count}, text, as_json=as_json)
     return Exit.NOT_FOUND if is_missing else Exit.OK
 

@@ -12,6 +12,7 @@ from mosaik._util.logging import printable
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_result
+from mosaik.cli.selection import selection
 from mosaik.client.operator import Operator
 
 limit_option: Final = click.option(
@@ -55,7 +56,8 @@ async def cancel(operator: Operator, key: str, as_json: bool) -> int:
     Exits with status 5 if there is no such timer.
     """
     found = await operator.timers.cancel(key)
-    text = f"cancelled {key!r}" if found else f"no timer {key!r}; `mosaik timer list` shows them"
+    missing = f"no timer {key!r}; `mosaik timer list{selection()}` shows them"
+    text = f"cancelled {key!r}" if found else missing
     print_result({"cancelled": found}, text, as_json=as_json)
     return Exit.OK if found else Exit.NOT_FOUND
 
@@ -70,7 +72,8 @@ async def retry(operator: Operator, key: str, as_json: bool) -> int:
     Exits with status 5 if no failed timer has that key.
     """
     found = await operator.timers.retry(key)
-    text = f"{key!r} is due" if found else f"no failed timer {key!r}; see `mosaik timer list`"
+    missing = f"no failed timer {key!r}; see `mosaik timer list{selection()}`"
+    text = f"{key!r} is due" if found else missing
     print_result({"retried": found}, text, as_json=as_json)
     return Exit.OK if found else Exit.NOT_FOUND
 

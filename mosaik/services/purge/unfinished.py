@@ -13,7 +13,7 @@ from mosaik.services.operations.timers import list_sweeps
 _REMEDIES: Final = {
     "index": "correct the rows that `mosaik status` names, or deploy code without that index",
     "deletion": "remove the cause that `mosaik status` shows",
-    "backfill": "remove the cause that `mosaik status` shows, or run `mosaik timer cancel`",
+    "backfill": "remove the cause that `mosaik status` shows, or run `mosaik timer cancel KEY`",
 }
 
 

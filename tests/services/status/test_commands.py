@@ -166,6 +166,9 @@ async def test_pasted_commands_lead_to_the_failed_tasks_of_another_group(
         assert "The group orders" not in shown
         [listing] = [each for each in commands_in(shown) if each[:2] == ["task", "list"]]
         assert "declined" in await run(*listing)
+        words = ["timer", "cancel", "x", "--group", "orders", "--timeout", "60"]
+        assert await asyncio.to_thread(main, words) != 0
+        assert commands_in("".join(capsys.readouterr())) == [["timer", "list", "--group", "orders"]]
         assert json.loads(await run("status", "--json"))["name"] == ""
 
 

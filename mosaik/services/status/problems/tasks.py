@@ -27,13 +27,13 @@ TEXTS: Final = {
         "A timer's command `{command}` raised {error} in attempt {failures:,}, and will be tried again. "
         "Failing timers: {count}.",
         "The leader's log has the traceback. Deploy a fix or correct the data. `mosaik timer list` shows "
-        "the key for `mosaik timer retry` and `mosaik timer cancel`.",
+        "the key for `mosaik timer retry KEY` and `mosaik timer cancel KEY`.",
     ),
     "backfill_stopped": (
         "warning",
         "After {done:,} of {total:,} rows, {stop}.",
         "The leader's log has the traceback. Deploy a fix or correct the row. `mosaik timer list` shows "
-        "the key for `mosaik timer retry` and `mosaik timer cancel`.",
+        "the key for `mosaik timer retry KEY` and `mosaik timer cancel KEY`.",
     ),
     "schema_work_stopped": (
         "warning",

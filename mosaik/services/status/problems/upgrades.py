@@ -21,7 +21,7 @@ TEXTS: Final = {
     "safe_mode": (
         "warning",
         "This node is in safe mode: as the leader, it runs no timer or task, and refuses upgrades.",
-        "Deploy a fix, or for a Machine, cancel the cause with `mosaik timer cancel` or "
+        "Deploy a fix, or for a Machine, cancel the cause with `mosaik timer cancel KEY` or "
         "`mosaik task cancel`. Then restart the node without safe_mode. "
         'See "A timer or migration kills the leader" in the runbook.',
     ),
