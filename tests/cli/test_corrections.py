@@ -112,4 +112,5 @@ async def test_interrupted_correction_says_that_its_outcome_is_unknown(
         await asyncio.to_thread(
             main, f"state delete items tea --reason why --yes {options}".split()
         )
-    assert "Read `mosaik state history`" in " ".join(capsys.readouterr().err.split())
+    errors = " ".join(capsys.readouterr().err.split())
+    assert "Read `mosaik state history --key-file group.key`" in errors
