@@ -139,5 +139,11 @@ def test_row_that_equals_the_only_column_name_is_data(end):
     assert read(content.encode(), ("password", str)) == [[word] for word in words]
 
 
+def test_list_without_a_header_does_not_lose_its_first_rows_as_a_title():
+    with pytest.raises(ValueError, match="line 1 looks like a row, but the header is on line 2"):
+        read(b"123456\npassword\nqwerty\n", ("password", str))
+    assert read(b"Banned\n\npassword\nqwerty\n", ("password", str)) == [["qwerty"]]
+
+
 def test_unicode_text_of_a_spreadsheet_is_csv():
     assert read(CLEAN.replace(",", "\t").encode("utf-16"), *ARGUMENTS, suffix="txt") == ROWS

@@ -127,8 +127,10 @@ class CsvFile(TextFile):
 
     def _pass_title(self, lines: list[str], header: _Header, names: tuple[str, ...]) -> None:
         """Count the lines above the header, or raise `ColumnError` if one of them could be a row."""
+        # In one column, any title could be a row. So only an empty line tells that it is a title.
+        is_set_off = len(names) == 1 and bool(lines) and lines[-1].isspace()
         for number, line in enumerate(lines, 1):
-            if self._is_row(names, header.split(line)):
+            if not is_set_off and self._is_row(names, header.split(line)):
                 raise ColumnError(
                     f"line {number} looks like a row, but the header is on line {header.at + 1}; move "
                     "the header to the top, or delete the lines above it"
@@ -136,7 +138,7 @@ class CsvFile(TextFile):
             self.skipped["title line"] += 1
 
     def _is_row(self, names: tuple[str, ...], cells: list[str]) -> bool:
-        if 1 < len(cells) == len(names) and all(cells):
+        if len(cells) == len(names) and all(cells):
             with suppress(ValueError):
                 self._builder.build(names, cells)
                 return True
