@@ -149,6 +149,10 @@ class CommandBuilder:
         """Whether the cells of some column must `vote` on its notation."""
         return any(reader.needs_votes for _, reader in self._readers())
 
+    def voting_columns(self, columns: tuple[str, ...]) -> list[int]:
+        """Return the positions of the columns that must `vote`. Raises `ColumnError`."""
+        return [at for _, at, _, reader in self._layout_of(columns).sources if reader.needs_votes]
+
     def vote(
         self,
         columns: tuple[str, ...],

@@ -57,7 +57,7 @@ async def survey(
     file: RowFile, builder: CommandBuilder, length: int
 ) -> list[tuple[Place, ValueError]]:
     """Let all rows vote on the notation of each column. Return an error for each that has no reading."""
-    if not builder.needs_votes:
+    if not file.may_vote():
         return []
     with progress_bar("reading", length, f"{file.unit}s") as bar:
         passed = 1

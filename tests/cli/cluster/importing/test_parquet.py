@@ -87,8 +87,16 @@ def test_whole_float_is_an_int_unless_it_may_have_lost_digits(of, exact):
         read(content, ("a", int), suffix="parquet")
 
 
-def test_texts_vote_on_the_order_of_dates():
-    content = written(["3/4/2012", "5/19/2006"])
+def test_typed_columns_are_read_only_once():
+    file, _ = open_rows(written([date(2012, 3, 4)]), ("a", date), suffix="parquet")
+    assert not file.may_vote()
+
+
+@pytest.mark.parametrize("of", ["string", "large_string"])
+@pytest.mark.parametrize("is_dictionary", [False, True])
+def test_texts_vote_on_the_order_of_dates(of, is_dictionary):
+    texts = arrow.array(["3/4/2012", "5/19/2006"], of)
+    content = written(texts.dictionary_encode() if is_dictionary else texts)
     assert read(content, ("a", date), suffix="parquet") == [[date(2012, 3, 4)], [date(2006, 5, 19)]]
 
 

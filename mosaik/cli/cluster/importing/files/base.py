@@ -51,6 +51,10 @@ class RowFile(ABC):
         self.position: int = 1
         self.skipped = Counter[str]()
 
+    def may_vote(self) -> bool:
+        """Return False if no cell can have a vote on the notation of its column."""
+        return self._builder.needs_votes
+
     @abstractmethod
     def length(self) -> int:
         """Return the number of lines (of rows, for Parquet). Call this before `rows`."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik._util.arrow import load_arrow
-from mosaik.cli.cluster.importing.commands import CommandBuilder
+from mosaik.cli.cluster.importing.commands import ColumnError, CommandBuilder
 from mosaik.cli.cluster.importing.files.base import Row, RowFile, UnreadableFile
 from mosaik.errors import ConfigError
 from mosaik.protocol.calls.cells.dialect import Dialect
@@ -49,6 +49,14 @@ class ParquetFile(RowFile):
         self._metadata = reader.metadata
         self._types = [*map(self._plain_type, schema.types)]
         self._json = {each.name for each in schema if isinstance(each.type, arrow.JsonType)}
+
+    def may_vote(self) -> bool:
+        try:
+            voting = self._builder.voting_columns(self._names)
+        except ColumnError:  # `rows` reports it.
+            return False
+        texts = self._arrow.string(), self._arrow.large_string()
+        return any(self._types[at] in texts for at in voting)
 
     def length(self) -> int:
         return int(self._metadata.num_rows)
