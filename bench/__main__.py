@@ -4,8 +4,6 @@
 its own modules, so it runs without the libraries of the others.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -4,8 +4,6 @@ In each *round*, every side has one *turn*. Every other round is reversed, so th
 speed favours no side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 

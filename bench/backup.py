@@ -1,7 +1,5 @@
 """The cost of continuous backup: a group that ships to a directory, against one that does not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from statistics import median

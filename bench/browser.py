@@ -1,7 +1,5 @@
 """Starts the system's Chromium, for the dashboard's benchmark, screenshot and tests."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager

@@ -5,8 +5,6 @@ or has a `Client` at the leader of three `mosaik node` processes. It makes one w
 busy, a handler computes for 1 ms in every iteration of its loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

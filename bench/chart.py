@@ -1,7 +1,5 @@
 """Draws the charts of the README, the manual and ``RESULTS.md``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import cycle
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Installs an earlier commit beside this tree, and runs processes on either."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``python -m bench.demo_picture`` runs the demo, and draws its output as the README's picture."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

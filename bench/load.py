@@ -1,7 +1,5 @@
 """A closed-loop load generator: it starts a new operation whenever one completes."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

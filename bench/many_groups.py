@@ -4,8 +4,6 @@ The timeouts are the defaults, and each process may open 1,024 files. Writes are
 leader of each group, once with the same total outstanding as for one group, and once with more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """One node of the benchmark of many groups. It reads commands and prints results, one JSON line each."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

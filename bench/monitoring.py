@@ -1,7 +1,5 @@
 """The cost of monitoring: a group that is scraped and has its dashboard open, against one without."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

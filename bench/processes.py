@@ -1,7 +1,5 @@
 """Runs a benchmark's client process, and reads what processes consume."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Writes generated tables into documentation pages, and converts them for ``--json``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 It shows three real nodes under load, with tasks and a failed timer, after the leader was restarted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging

@@ -1,7 +1,5 @@
 """A new member with an in-memory log, run as its own process. It reports how long it took to catch up."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

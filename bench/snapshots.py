@@ -5,8 +5,6 @@ follower is killed and restarted, and a new member joins. Both times depend on t
 the last snapshot, so they are the mean over `PHASES` points of one snapshot interval.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 It measures nothing, so the chart always agrees with the table "Whole applications".
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

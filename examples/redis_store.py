@@ -4,8 +4,6 @@ The server needs `appendonly yes` and `appendfsync always`. "Stores of your own"
 documentation shows how to check it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Run the migrations, for a node that passes in its connection or for the ``alembic`` command."""
 
-from __future__ import annotations
-
 from configparser import InterpolationError
 from typing import Any
 

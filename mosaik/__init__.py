@@ -55,8 +55,6 @@ design/architecture.md has a picture. docs/glossary.md defines the terms.
 The names below, except the errors, are imported on first use, so that `import mosaik` is fast.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from mosaik._util.lazy import import_lazily

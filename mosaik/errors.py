@@ -64,8 +64,6 @@ occurred, and the remedy. If the application's code has raised on a member, the 
 `RemoteTraceback`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final

@@ -5,8 +5,6 @@ installed, a private instance is started, which the kit may kill. Otherwise the 
 `MOSAIK_TEST_POSTGRES_URL`, `MOSAIK_TEST_MARIADB_URL` or `MOSAIK_TEST_MYSQL_URL` is used.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

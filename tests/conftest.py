@@ -3,8 +3,6 @@
 The fixtures at the end are shared by the tests of several packages.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import re

@@ -11,8 +11,6 @@ A bug consists of one or more changes to the library, which last for one test:
 source text, with `tests.consensus.editing`.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Mapping

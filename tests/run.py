@@ -10,8 +10,6 @@ even on two cores. Two more workers run the slow `SIMULATIONS` at the lowest pri
 left.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -6,8 +6,6 @@ To continue a campaign from another clone, pass the first remaining round as FRO
 the end of each output line shows whether both clones ran the same code.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """The parts of ``make bench`` on which the fairness of its comparison depends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The Markdown table of report cards."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`Network` starts, discovers peers, and releases its resources after any failure."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

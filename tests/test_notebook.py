@@ -3,8 +3,6 @@
 These steps are the subject, so the tests take them without the harness.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A soak campaign resumes on unchanged code and remembers failures."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The wheel contains the package, its type marker, its migrations and its entry points."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import zipfile

@@ -16,8 +16,6 @@ a test ``real_time`` if it has either, or if it measures how long a step takes: 
 still while the event loop is blocked on a lock.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import subprocess

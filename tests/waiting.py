@@ -1,7 +1,5 @@
 """Helpers for tests that must wait for something that has no event."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

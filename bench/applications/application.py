@@ -5,8 +5,6 @@ For synchronous workloads, the module also has ``connect_synchronously``.
 Like most applications, it leaves the interpreter's switch interval and garbage collector alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import json

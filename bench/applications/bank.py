@@ -1,7 +1,5 @@
 """The bank that every system implements, its workloads, and its audit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, Protocol
 

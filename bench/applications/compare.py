@@ -4,8 +4,6 @@ In its turn, a system starts with empty directories, runs every workload, is aud
 system's background work slows another. A turn counts only if no call failed and the audit passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

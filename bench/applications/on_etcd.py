@@ -1,7 +1,5 @@
 """The bank in etcd, with a key for each account, through the asyncio gRPC client aetcd."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from importlib import import_module
 from typing import Any, Final

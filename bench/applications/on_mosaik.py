@@ -1,7 +1,5 @@
 """The bank as a `Machine` on SQLite, with a member in each application process."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The bank of `on_mosaik`, with each application process under ``mosaik node --``."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import Any
 

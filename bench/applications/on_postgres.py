@@ -1,7 +1,5 @@
 """The bank as a table in PostgreSQL. Each operation is one prepared statement, through asyncpg or psycopg."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from importlib import import_module
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The bank as a replicated object of PySyncObj, with a member in each application process."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import Future
 from contextlib import AsyncExitStack

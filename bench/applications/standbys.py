@@ -1,7 +1,5 @@
 """A temporary PostgreSQL primary with two standbys, one of which must sync each commit."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

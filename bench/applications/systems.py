@@ -1,7 +1,5 @@
 """The compared systems, and what each needs before the application processes start."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack

@@ -1,7 +1,5 @@
 """Formats the comparison of applications as Markdown that is also readable in a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.applications.compare import Results, Row

@@ -1,7 +1,5 @@
 """Many clients that are connected to one group and use it at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import time

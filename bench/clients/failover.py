@@ -3,8 +3,6 @@
 It uses only public names, so that it also runs against older versions of the library.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

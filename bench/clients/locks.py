@@ -1,7 +1,5 @@
 """Handoffs per second of one contended lock, on mosaik and on etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The processes that the benchmarks of clients share."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncGenerator

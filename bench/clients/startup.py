@@ -1,7 +1,5 @@
 """A new client's time to its first result and its memory, for an empty group and a large one."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from statistics import median

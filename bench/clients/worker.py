@@ -3,8 +3,6 @@
 It imports only what an application would, because its memory is measured.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

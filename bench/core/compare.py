@@ -4,8 +4,6 @@ In its turn, a system starts on empty directories and runs every workload. A tur
 failed and every audit passed.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@
 input. A command is its own number in 8 bytes, followed by random bytes from the file ``filler``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

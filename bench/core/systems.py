@@ -1,7 +1,5 @@
 """Prepares the member program of each system, and the files that the members read."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

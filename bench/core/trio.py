@@ -1,7 +1,5 @@
 """Three member processes of one system, and the measurements that are made on them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The operations on a key-value store and the checks of their replies, for mosaik and etcd alike."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager

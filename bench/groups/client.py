@@ -6,8 +6,6 @@ input, which has the seconds of a measurement and of its warm-up. The first line
 a new put is acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

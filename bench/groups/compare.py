@@ -1,7 +1,5 @@
 """Measures the systems in alternating runs, and reduces the runs to medians."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

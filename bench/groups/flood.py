@@ -4,8 +4,6 @@ The flood comes from a process of its own, on loopback, and ends by itself. It s
 ClientHello, waits for the first byte of the reply and disconnects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import sys

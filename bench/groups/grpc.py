@@ -5,8 +5,6 @@ CPU time per call than etcd does, and h2load can only send one request body. Thi
 headers: a call has succeeded if the server sent a message before it ended the stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """mosaik's side of the client process. It uses only API that the baseline commit has too."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """etcd: three members of the installed server, and a gRPC client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """mosaik: three ``mosaik node`` processes with `KeyValue`, and a `Client` with exactly-once on."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

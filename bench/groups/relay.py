@@ -3,8 +3,6 @@
 ``python -m bench.groups.relay SECONDS PUBLIC=LISTEN...`` runs until its standard input ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import sys

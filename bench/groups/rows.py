@@ -1,7 +1,5 @@
 """The named workloads on which mosaik is compared with etcd, modelled on etcd's own benchmark."""
 
-from __future__ import annotations
-
 from typing import Final, Literal, NamedTuple
 
 from bench.groups.system import Workload

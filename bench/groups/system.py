@@ -1,7 +1,5 @@
 """The interface of a benchmarked system: its three members, and its side of the client process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random

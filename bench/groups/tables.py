@@ -1,7 +1,5 @@
 """Formats the comparisons of systems as Markdown."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from itertools import groupby

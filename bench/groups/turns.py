@@ -4,8 +4,6 @@ The members and clients of all systems stay up while one of them is under load. 
 compared lie about a second apart, and a drift in the machine's speed hardly changes their ratio.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections import deque

@@ -3,8 +3,6 @@
 A row is named ``FLOOD/PLACE/MACHINE``, and has new processes. ``bench/RESULTS.md`` explains the method.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The producers of a flood, and the record of the commands that were acknowledged to them."""
 
-from __future__ import annotations
-
 import asyncio
 from array import array
 from collections.abc import Callable, Coroutine, Sequence

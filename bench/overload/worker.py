@@ -3,8 +3,6 @@
 ``python -m bench.overload.worker MACHINE NUMBER`` uses only the public API, so it also runs on older commits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

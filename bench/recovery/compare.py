@@ -1,7 +1,5 @@
 """Measures each way to recover on mosaik and on etcd, in alternating turns."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """etcd's recovery: three members, and a backup from ``etcdctl snapshot save``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """mosaik's recovery: three nodes with a continuous backup in a directory, and default settings."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

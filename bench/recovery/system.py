@@ -1,7 +1,5 @@
 """The interface of a system whose recovery is measured."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Run as a module, it takes `Settings` as JSON and prints a ``done`` event in the format of a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

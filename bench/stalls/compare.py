@@ -1,7 +1,5 @@
 """The table of the longest stalls of an event loop, for each kind of work and each backend."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Quickly extends a stopped node's log through the storage contract, as its leader would have."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final

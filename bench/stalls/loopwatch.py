@@ -9,8 +9,6 @@ Python threads are considered, since only they can block the loop. The loop thre
 never subtracted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """Starts a node on a long log of committed commands, and returns the stalls of its replay."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Final

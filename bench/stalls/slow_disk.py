@@ -1,7 +1,5 @@
 """Loads a cluster on a disk whose every sync takes 200 ms, and returns the stalls of its nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

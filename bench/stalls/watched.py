@@ -4,8 +4,6 @@ A group reads its machine's command type when it is joined. The watch starts at 
 also covers opening the store.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

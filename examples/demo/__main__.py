@@ -1,7 +1,5 @@
 """``make demo``: kill the leader of a local cluster repeatedly and check for data loss."""
 
-from __future__ import annotations
-
 import json
 import logging
 import secrets

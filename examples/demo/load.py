@@ -1,7 +1,5 @@
 """The demo's data, and a client that keeps a window of commands in flight and records their outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import sysconfig

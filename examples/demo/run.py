@@ -1,7 +1,5 @@
 """One demo run: a cluster of processes, a client, and a task that kills the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Checks that every node holds each acknowledged command exactly once, and that all logs are equal."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial

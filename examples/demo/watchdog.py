@@ -5,8 +5,6 @@ when no command is acknowledged and no node has work to do. Only Linux shows the
 a step has `MAX_IDLE` seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -3,8 +3,6 @@
 Revision: 0003, the first that was released.
 """
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR

@@ -6,8 +6,6 @@ the place of SIGTERM here. Its event loops have no `add_signal_handler`.
 Every command imports this module, so it does not import asyncio.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

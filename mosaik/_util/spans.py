@@ -6,8 +6,6 @@ A *trace context* names a span in bytes: the trace id (16), the span id (8), the
 ``tracestate`` in ASCII. No bytes stand for no span. This is part of the wire and log formats.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Mapping

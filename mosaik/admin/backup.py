@@ -1,7 +1,5 @@
 """Back up a stopped node. The format is `mosaik.storage.backup.format`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple

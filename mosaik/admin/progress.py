@@ -1,7 +1,5 @@
 """How long-running operations report progress and warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 

@@ -14,8 +14,6 @@ store. In both cases the log must hold the snapshot's last entry, whose checksum
 earlier entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from functools import cached_property

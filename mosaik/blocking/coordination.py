@@ -1,7 +1,5 @@
 """The blocking forms of the key-value store, locks, elections and watches of `mosaik.coordination`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """The blocking forms of `mosaik.Group`, and of the objects that its `when`, `tasks` and `timers` return."""
 
-from __future__ import annotations
-
 from typing import Any, Generic, TypeVar, overload
 
 from mosaik._util.validation import Seconds

@@ -7,8 +7,6 @@ asynchronous one, for type checkers too. Only methods that are overloaded, or th
 another handle, are written out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import (
     AsyncIterator,

@@ -32,8 +32,6 @@ servers log whatever a request raises, which is not safe while Python finalizes.
 after a pause, in case that an exit handler waits for it.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import atexit

@@ -3,8 +3,6 @@
 Predicates and ``on_gap`` callbacks run on mosaik's background thread.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import wraps

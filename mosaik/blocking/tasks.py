@@ -1,7 +1,5 @@
 """The static type of the first argument of a task that is a plain function and not a coroutine."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

@@ -3,8 +3,6 @@
 The offline tools need only the configuration, so groups and machines are imported on demand.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Coroutine
 from pathlib import Path

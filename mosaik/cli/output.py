@@ -3,8 +3,6 @@
 Results go to standard output and fit 80 columns. Prompts and progress go to standard error.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

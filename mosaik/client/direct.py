@@ -24,8 +24,6 @@ The event loop opens the connection in the background, so no caller waits for a 
 another client, and no access to the socket; see `mosaik._system.descriptors`.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import time

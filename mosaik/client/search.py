@@ -14,8 +14,6 @@ is of no use, the address is therefore dialled again, without the nodes that wer
 A search returns no member of another cluster, and learns no address from one; see `own_cluster`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence

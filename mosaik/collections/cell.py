@@ -1,7 +1,5 @@
 """`Cell` and `Once`, the replicated collections of at most one value."""
 
-from __future__ import annotations
-
 from typing import Final, Generic, TypeVar, Unpack
 
 from mosaik.collections.base import Collection, OpenOptions, stored_type

@@ -1,7 +1,5 @@
 """`Dict`, a replicated dictionary."""
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
 from typing import Generic, TypeVar, Unpack, cast
 

@@ -1,7 +1,5 @@
 """`PriorityQueue`, a replicated double-ended priority queue with unique keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar, Unpack

@@ -1,7 +1,5 @@
 """`Set`, a replicated set."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from typing import Final, Generic, TypeVar, Unpack

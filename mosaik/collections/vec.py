@@ -1,7 +1,5 @@
 """`Vec`, a replicated list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Generic, TypeVar, Unpack, overload
 

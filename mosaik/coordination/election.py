@@ -1,7 +1,5 @@
 """`Election`, which chooses one leader among an application's processes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import Final

@@ -14,8 +14,6 @@ A release keeps its place behind those calls. An expiry would overtake them, and
 lock in before the last one's writes. So the holder renews the lease until its release is applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

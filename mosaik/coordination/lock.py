@@ -9,8 +9,6 @@ nonce, by which a caller that fails or is cancelled withdraws it. The withdrawal
 outcome in the same session, after which the group applies no delayed copy of the request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any, Final

@@ -23,8 +23,6 @@ evidence of a group key that this node has too (see `mosaik.transport.badges`), 
 They go to the front of every queue, and displace other peers from a full catalog.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -14,8 +14,6 @@ The thread polls the host's interfaces, and starts afresh when they change. Linu
 multicast group on only 20 interfaces, so each *responder* serves a few, and announces their addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -3,8 +3,6 @@
 An *entry* is a node's signed description of itself, and a *catalog* is all the entries that a node knows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Final
 

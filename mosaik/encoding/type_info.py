@@ -5,8 +5,6 @@ that it does not support; see `mosaik.encoding.wire_type`. The functions that ta
 `TypeError` if msgspec does not support it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache, wraps
 from typing import Any, Final, TypeVar, get_origin

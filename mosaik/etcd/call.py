@@ -10,8 +10,6 @@ watches. When the budget is exceeded, the call that uses the most is ended. A cl
 reading therefore harms only itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator

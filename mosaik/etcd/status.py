@@ -1,7 +1,5 @@
 """The errors of calls. Clients recognize etcd's errors by their texts, so those must match exactly."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from http import HTTPStatus
 from typing import Final

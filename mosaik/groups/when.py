@@ -1,7 +1,5 @@
 """Awaitable conditions on the state of a group; see `Group.when`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 

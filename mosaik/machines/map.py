@@ -1,7 +1,5 @@
 """A replicated dictionary."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from itertools import chain

@@ -10,8 +10,6 @@ A loop that is stalled cannot report that. The waiting thread then gives up, and
 status with a problem that says so. A timer that measures its own lateness records shorter stalls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -14,8 +14,6 @@ loop of its own, and uvicorn parses the requests. This module adds the limits th
 `uvicorn.Server` is not used. It has no hook for these limits, and forked children would keep its sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

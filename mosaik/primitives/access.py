@@ -1,7 +1,5 @@
 """Access control: the rights of a client's credential, and the replicated list of revoked credentials."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple

@@ -4,8 +4,6 @@ A node's id is its Ed25519 public key. A node publishes its addresses, groups an
 signed, versioned `PeerEntry`. Any peer can relay the entry, because the signature prevents changes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise

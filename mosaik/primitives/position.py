@@ -1,7 +1,5 @@
 """Log positions: terms, indices and ranges, as subclasses of `int` and `tuple`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count, repeat
 from typing import Annotated, Any, Final, Generic, NamedTuple, NoReturn, Self, TypeVar

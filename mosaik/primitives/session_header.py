@@ -36,8 +36,6 @@ their encoding. The effects are the changes that the command made. They are empt
 the command.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator, Sequence

@@ -26,8 +26,6 @@ that message differs. A new form of log entry also waits until the whole group s
 `mosaik.replica.apply.versions.protocol`. ``docs/how-to/upgrade-mosaik.md`` has the rules.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta

@@ -4,8 +4,6 @@ libpq, SQLAlchemy and hosting providers spell one database in several ways. The 
 the manifest and names its watermark, so `normalize` reduces these spellings to one.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """`Producer` and `Consumer`: the handles through which an application sends and receives."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import weakref

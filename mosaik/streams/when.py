@@ -1,7 +1,5 @@
 """Awaitable conditions on the peers that are connected to a stream's producer or consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A real group of one member, for tests of the code that calls a group."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Final, Generic, TypeVar

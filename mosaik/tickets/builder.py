@@ -1,7 +1,5 @@
 """Issue *tickets*: the JSON Web Tokens with which a node joins a group that has a `Jwt` validator."""
 
-from __future__ import annotations
-
 import math
 import time
 from datetime import datetime

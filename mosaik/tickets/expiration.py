@@ -1,7 +1,5 @@
 """The expiry time of a ticket."""
 
-from __future__ import annotations
-
 import datetime as clock
 import math
 import time

@@ -12,8 +12,6 @@ and the only wait is that of `Readability`, in which other greenlets run.
 The link is for small requests. It has no queue, and closes if the kernel does not take a whole frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

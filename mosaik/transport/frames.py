@@ -5,8 +5,6 @@ limit before the body is buffered. The hello has a fixed size, so a peer can sen
 bytes before it has named its network and protocol.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from typing import Final, NamedTuple

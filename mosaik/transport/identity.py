@@ -4,8 +4,6 @@ A durable store belongs to one peer id, so the key must survive restarts. It is 
 directory, readable only by its owner, next to a `FileLock` that excludes a second process.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import warnings

@@ -5,8 +5,6 @@ deterministic as the event loop. A partition behaves like a real one: frames are
 heals, a dial waits for its timeout, and neither side sees a close.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import deque

@@ -1,7 +1,5 @@
 """`FileLock` is exclusive, ends with its process, and is not inherited by children."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

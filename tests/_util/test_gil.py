@@ -1,7 +1,5 @@
 """A busy event loop shares the interpreter lock with the threads that work for it."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

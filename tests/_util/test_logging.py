@@ -1,7 +1,5 @@
 """The loggers escape untrusted text, and the rate-limited log counts the warnings that it suppresses."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from unittest.mock import Mock

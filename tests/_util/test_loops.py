@@ -1,7 +1,5 @@
 """A handle that is used from another thread or event loop works, or raises at once."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

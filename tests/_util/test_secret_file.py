@@ -1,7 +1,5 @@
 """Key files are private, never overwritten, and never left partly written."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The log of a bootstrapped cluster, and what the tests need to back it up and read it back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar

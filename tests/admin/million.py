@@ -6,8 +6,6 @@ them.
 ``python -m tests.admin.million DIRECTORY [LENGTH]`` runs it once.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The groups of a running node are backed up, and restored into one store."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Copies, which keep the replica id, and backups, which are restored as a new replica."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """After each offline tool, a pruned node starts, and a new member installs its snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from contextlib import closing

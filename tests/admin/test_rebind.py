@@ -1,7 +1,5 @@
 """`rebind` moves a log to a new identity, and survives a crash at every step."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

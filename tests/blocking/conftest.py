@@ -1,7 +1,5 @@
 """A node of one `KeyValue` group on mosaik's thread, and clients that reach it over TLS."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

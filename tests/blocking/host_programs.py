@@ -3,8 +3,6 @@
 Nothing of mosaik is imported at the top, because the first import is part of what is tested.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import logging

@@ -1,7 +1,5 @@
 """Programs that fork or exit. Usage: ``python -m tests.blocking.programs NAME ARGUMENT``."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

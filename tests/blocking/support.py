@@ -3,8 +3,6 @@
 They do not use `members`, because the blocking `Network` and its builder are part of their subject.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any, Final, TypeVar

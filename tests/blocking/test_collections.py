@@ -1,7 +1,5 @@
 """The blocking collections behave as Python's own, with one command per operation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """A lone blocking query stays on its thread, and anything but a plain result goes to the dispatcher."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The blocking handles, used from the threads of one process. `assert_type` checks their types."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import pickle

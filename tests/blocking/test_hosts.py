@@ -1,7 +1,5 @@
 """Nodes and clients after a fork in C, after the main thread's end, and in `multiprocessing` children."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

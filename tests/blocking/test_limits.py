@@ -1,7 +1,5 @@
 """Blocking calls while the background thread is blocked, or after it has ended."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Generator, Iterator

@@ -1,7 +1,5 @@
 """The blocking API across a fork and at the interpreter's exit."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

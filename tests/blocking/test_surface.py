@@ -1,7 +1,5 @@
 """The blocking classes have the members and the signatures of the asynchronous ones."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from importlib import import_module

@@ -1,7 +1,5 @@
 """The background loop shortens the switch interval only after it was starved."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Generator

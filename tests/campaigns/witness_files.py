@@ -1,7 +1,5 @@
 """Makes a member the witness of its site's clients, as ``mosaik node -- COMMAND`` does for its workers."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An application's working directory, in which a test runs the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """A stopped node whose log is pruned, built without running a group."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Generator

@@ -1,7 +1,5 @@
 """The root command: help, exit statuses and one-line error messages."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

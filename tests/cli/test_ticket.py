@@ -1,7 +1,5 @@
 """``mosaik key`` and ``mosaik ticket``: from generating a key to verifying a ticket."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path

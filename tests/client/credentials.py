@@ -1,7 +1,5 @@
 """A credential for each role, and their revocation."""
 
-from __future__ import annotations
-
 from tests.support.fakes import KEY
 from tests.support.members import Member
 from tests.support.probes import requests_of

@@ -1,7 +1,5 @@
 """Clients that run as processes of their own in a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager

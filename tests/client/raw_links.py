@@ -1,7 +1,5 @@
 """Links to a member that bypass the client, so that a test can send any frame."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik import Credential, GroupKey, PermissionDenied

@@ -1,7 +1,5 @@
 """A machine with several calls, of which a credential may allow only some."""
 
-from __future__ import annotations
-
 from mosaik import Machine, PermissionDenied, TaskRun, command, query, task
 
 

@@ -1,7 +1,5 @@
 """`Client.execute_many`: its results, and errors that are true of the whole batch."""
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 import pytest

@@ -1,7 +1,5 @@
 """A client's batches: their sequence numbers, and the outcomes and timeouts of their calls."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

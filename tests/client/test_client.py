@@ -1,7 +1,5 @@
 """A client of one member: results, errors, refusals, tickets and configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What members let the holder of a credential do, including one that ignores the client library."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

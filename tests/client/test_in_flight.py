@@ -3,8 +3,6 @@
 The tests use the simulator, because it delays links and pauses processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """`Operator` against embedded members: its operations, their refusals, and who may use them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator

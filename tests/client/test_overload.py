@@ -1,7 +1,5 @@
 """A client that makes more calls than its group can serve: what it sends, and what its errors mean."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """A client or an operator stays with its cluster beside a restored copy, and follows a real successor."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence

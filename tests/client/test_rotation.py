@@ -1,7 +1,5 @@
 """Clients and operators while the group key is rotated."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik import PermissionDenied

@@ -3,8 +3,6 @@
 The synchronous tests use the simulator, because it has balancers and slow links.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

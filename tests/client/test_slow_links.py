@@ -3,8 +3,6 @@
 The tests use the simulator, because it limits the rate of a link.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

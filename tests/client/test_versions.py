@@ -3,8 +3,6 @@
 The tests use the simulator, because it elects the same leader in every run.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, make_dataclass
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Each collection's writes on the plain Python structure, with strategies for their arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 `members` runs only the nodes, because a collection joins its group by itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Every collection behaves like the plain Python structure, through restarts and snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import tempfile

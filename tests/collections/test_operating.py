@@ -1,7 +1,5 @@
 """A collection's name in the status, the log and the store, and the commands that take that name."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

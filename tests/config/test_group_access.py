@@ -1,7 +1,5 @@
 """`allow_group_access`: volumes and secrets as Kubernetes mounts them with `fsGroup`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

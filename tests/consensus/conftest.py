@@ -1,7 +1,5 @@
 """Command-line options and the coverage report of the consensus tests."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The consensus simulator detects every mutant, and every property detects some mutant."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.consensus.mutants import MUTANTS, Mutant

@@ -5,8 +5,6 @@ local aliases such as ``state = core.leader``. For other locals, such as a loop 
 ``core.leader.progress``, it identifies the part by the name of the field.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 from collections.abc import Iterator

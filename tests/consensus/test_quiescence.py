@@ -1,7 +1,5 @@
 """When the core allows its timers to stop."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

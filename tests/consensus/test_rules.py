@@ -1,7 +1,5 @@
 """Each rule holds in its scenario, and the scenario fails when the rule is broken."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.consensus.rules import RULES, Bug, Rule

@@ -1,7 +1,5 @@
 """Skipping housekeeping changes nothing: each seed gives the same steps with and without it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 

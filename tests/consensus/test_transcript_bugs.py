@@ -4,8 +4,6 @@ A golden transcript leads to the critical state. Here it runs with the bug plant
 earliest check disabled, and must then violate a Raft guarantee.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Golden transcripts: each script is run, and its output is compared with the recorded one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

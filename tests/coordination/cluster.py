@@ -1,7 +1,5 @@
 """A group of three simulated nodes, on which a test runs coroutines in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The handles on a `Client`, which decodes every result and error from the wire."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

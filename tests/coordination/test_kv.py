@@ -3,8 +3,6 @@
 The tests use the simulator, because it makes races repeatable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 The tests use the simulator, because it gives each node its own clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 The tests use the simulator, because it makes races and faults repeatable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

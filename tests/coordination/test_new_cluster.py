@@ -1,7 +1,5 @@
 """Leases, watches, sessions and versions when another cluster replaces the one that issued them."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

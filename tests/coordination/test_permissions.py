@@ -1,7 +1,5 @@
 """Prefixes and the ownership of leases, as a member enforces them for a credential."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, get_args
 

@@ -3,8 +3,6 @@
 The synchronous tests use the simulator, because it gives messages a latency.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The tests use the simulator, because it times each fault exactly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Iterator

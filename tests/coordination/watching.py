@@ -1,7 +1,5 @@
 """Reads events from a watch."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from mosaik.coordination import Event, Watch

@@ -1,7 +1,5 @@
 """``make demo``: short runs on every embedded durable backend."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

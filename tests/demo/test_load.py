@@ -1,7 +1,5 @@
 """The demo's client: which commands it resends, and which errors it detects."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, cast

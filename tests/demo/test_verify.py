@@ -1,7 +1,5 @@
 """The demo's final checks detect every way of losing a command. Also covers its input records."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

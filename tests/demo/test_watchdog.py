@@ -1,7 +1,5 @@
 """The demo waits for nodes that are slow, and gives up on nodes that are stuck."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -5,8 +5,6 @@ a shared `/etc/hosts`. A command runs as an unprivileged user. It keeps the capa
 file, because the interpreter may be installed in root's home directory.
 """
 
-from __future__ import annotations
-
 import compileall
 import os
 import shutil

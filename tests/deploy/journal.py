@@ -3,8 +3,6 @@
 The client prints a line for each round of commands, and exits with an error if any request fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """The commands, environment, volumes and probes of the container files, run as processes."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The files in deploy/, and the workflows for GitHub, pass the validators that are installed."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

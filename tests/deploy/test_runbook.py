@@ -4,8 +4,6 @@ Each test unpacks all console blocks of its sections, so a new block fails it un
 `Site.follow` stands in for `sudo` and `systemctl`, and passes every other command to a shell.
 """
 
-from __future__ import annotations
-
 import configparser
 import re
 import shlex

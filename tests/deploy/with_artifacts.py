@@ -3,8 +3,6 @@
 `make test-release` runs this file. It needs the package index, and both Pythons on the path.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A real kube-apiserver accepts the manifest. `make test-release` runs this file."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The lower bounds in pyproject.toml are true: the README's program runs on exactly those versions."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

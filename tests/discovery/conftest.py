@@ -1,7 +1,5 @@
 """Discovery fixtures: nodes on a memory hub, with a clock that tests can set."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path

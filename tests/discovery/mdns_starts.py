@@ -5,8 +5,6 @@ namespace of its own, and a client in a fourth must find the group. No multicast
 The processes serve all rounds. In each, a node has a new identity, port and store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """The rules by which the peer table accepts, evicts and purges entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.discovery.catalog import PeerTable, Tombstone, UpsertResult

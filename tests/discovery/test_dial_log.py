@@ -1,7 +1,5 @@
 """Failed dials are logged with their cause, at a bounded rate."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

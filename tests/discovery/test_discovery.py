@@ -1,7 +1,5 @@
 """Discovery between well-behaved nodes: joining, updates, departures and restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """Discovery under attack by a peer of the same network: forgeries, floods and stalls."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

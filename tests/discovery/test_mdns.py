@@ -1,7 +1,5 @@
 """Discovery by multicast DNS. The multicast stays on loopback, or in network namespaces."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """The token bucket and the send queue of a gossip link."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

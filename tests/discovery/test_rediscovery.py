@@ -1,7 +1,5 @@
 """Live members find each other again after losing the bootstrap node or correcting a clock."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Members and clients are served although strangers have filled the catalog and used up every budget."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import TYPE_CHECKING

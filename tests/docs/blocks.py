@@ -1,7 +1,5 @@
 """Finds the Python blocks of a page that can run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from sybil import Document, Example

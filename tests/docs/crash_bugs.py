@@ -4,8 +4,6 @@ Each replaces a class of the guide's ``bank.py`` or of ``examples/journal.py`` b
 appended to the file, since the nodes import it.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from pathlib import Path

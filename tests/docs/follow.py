@@ -3,8 +3,6 @@
 mosaik is installed from this clone, and everything else from the package index.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ A code block below a caption such as **`bank.py`** is part of that file. Blocks 
 concatenated. A block may consist of one snippet line, which the site replaces with a file of the repository.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The pattern of a `mosaik` command on a page."""
 
-from __future__ import annotations
-
 import re
 
 import click

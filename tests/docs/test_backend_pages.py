@@ -1,7 +1,5 @@
 """The guides for backend authors match the examples and the interfaces."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

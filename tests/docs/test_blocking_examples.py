@@ -1,7 +1,5 @@
 """The examples for synchronous code do what their READMEs say, as real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 That code sets up its groups itself, without the harness.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import re

@@ -1,7 +1,5 @@
 """Every command and option that the documentation shows exists."""
 
-from __future__ import annotations
-
 import shlex
 from itertools import product
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The design note on consensus names code and tests for each entry, and they exist."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 

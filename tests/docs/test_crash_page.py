@@ -1,7 +1,5 @@
 """The cluster tests of the guides pass, and fail for a faulty store or machine."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Examples in docstrings are not run, so check that the classes they call still exist."""
 
-from __future__ import annotations
-
 import builtins
 import re
 

@@ -1,7 +1,5 @@
 """The tests of the example applications pass when they are run as each README says."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The programs of the README and the tutorial run as printed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The page of security claims names a test for each, and those tests exist."""
 
-from __future__ import annotations
-
 import re
 
 from tests.docs.pages import ROOT

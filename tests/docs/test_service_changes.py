@@ -1,7 +1,5 @@
 """The edits of "Change the running service" fit the order service and its data."""
 
-from __future__ import annotations
-
 import re
 import sys
 from types import ModuleType

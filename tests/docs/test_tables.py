@@ -1,7 +1,5 @@
 """The generated tables in the manual and the design notes."""
 
-from __future__ import annotations
-
 from tests.docs.tables import tables
 
 

@@ -1,7 +1,5 @@
 """The programs of the guide to `StateMachine` pass the type checkers with the settings that users have."""
 
-from __future__ import annotations
-
 import ast
 import json
 import subprocess

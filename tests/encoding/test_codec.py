@@ -1,7 +1,5 @@
 """`Codec` returns a value of the declared type or raises `CodecError`."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The limit on the nesting depth of encoded values."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any, cast

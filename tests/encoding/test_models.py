@@ -1,7 +1,5 @@
 """Pydantic models and unions of dataclasses arrive unchanged, and their validators run only once."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import dataclass, make_dataclass

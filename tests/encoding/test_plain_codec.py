@@ -1,7 +1,5 @@
 """A `PlainCodec` skips the checks and conversions of a `Codec`, so its type must need none."""
 
-from __future__ import annotations
-
 import gc
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Old code reads what new code writes until a new field is used, and then refuses it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, make_dataclass
 from typing import Annotated, Any, TypedDict

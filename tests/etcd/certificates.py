@@ -1,7 +1,5 @@
 """A certificate authority for tests of TLS."""
 
-from __future__ import annotations
-
 import ssl
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Throwaway servers that speak etcd's protocol: real mosaik members, and etcd itself."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """Members with a front in this process, and a gRPC client that can misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator

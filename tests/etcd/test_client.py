@@ -1,7 +1,5 @@
 """A burst of authenticated TLS clients is served, and does not use up the anonymous rate limits."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

@@ -3,8 +3,6 @@
 ``python -m tests.etcd.differential --record --requests 2000 --seed 2`` records them again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

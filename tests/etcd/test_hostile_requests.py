@@ -1,7 +1,5 @@
 """No request to the etcd port stops the group."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The importer, with another group's front as its source."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clients of all three members see one order of operations, while leaders are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import random

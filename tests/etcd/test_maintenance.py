@@ -1,7 +1,5 @@
 """The calls of probes and routine jobs."""
 
-from __future__ import annotations
-
 import logging
 import re
 from pathlib import Path

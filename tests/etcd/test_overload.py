@@ -1,7 +1,5 @@
 """A flood on the etcd port takes bounded memory, starves nobody, and is refused in etcd's words."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Credentials as passwords, their tokens, and the limits for clients that have not logged in."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import resource

@@ -1,7 +1,5 @@
 """The renewal of the port's certificate, and the end dates of what its clients use."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

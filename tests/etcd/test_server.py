@@ -1,7 +1,5 @@
 """The port and its two protocols: who may reach it, and its limits."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The services under failures and at scale. The differential test checks the replies."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """TLS with client certificates, whose names have the rights of `[etcd.clients]`."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Watches: back-pressure, whole revisions, progress and limits. The differential test checks the replies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Fuzz some or all targets, or replay one input."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

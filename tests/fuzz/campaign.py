@@ -1,7 +1,5 @@
 """Fuzzes each target in a child process, because libFuzzer exits the process that it runs in."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

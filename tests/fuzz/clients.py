@@ -1,7 +1,5 @@
 """Fuzz targets for the client protocol: its decoders, and a running member."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import cache

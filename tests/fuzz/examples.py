@@ -1,7 +1,5 @@
 """Derives valid example messages from a codec's type, so new messages are covered automatically."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Structure-aware mutations. A well-formed message with one odd value reaches more code than noise."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """Fuzz targets for bytes from the network, sent by members or by unauthenticated peers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import cache

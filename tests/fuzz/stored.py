@@ -5,8 +5,6 @@ both as it is and with its checksums recomputed, as a bug or an attacker with wr
 leave it.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator

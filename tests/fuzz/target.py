@@ -1,7 +1,5 @@
 """The definition of a fuzz target, and the properties that must hold for every input."""
 
-from __future__ import annotations
-
 import resource
 import signal
 import sys

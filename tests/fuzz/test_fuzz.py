@@ -1,7 +1,5 @@
 """A short run of every fuzz target, and tests that the fuzzer detects planted bugs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each is computed from fixed inputs. A peer checks a proof or an id by computing 
 versions that compute the same bytes accept each other's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Signatures are read from the source, so that the list is the same on every version of Python.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import inspect

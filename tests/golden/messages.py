@@ -4,8 +4,6 @@ The codecs are found by a search of the library, and their samples are derived f
 codec, message or alternative therefore has no recorded sample until one is recorded.
 """
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Iterator
 from enum import Enum

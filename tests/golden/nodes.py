@@ -6,8 +6,6 @@ commands, the sessions and the snapshot of each kind of machine.
 A recorder sets up its node itself, so that no change to the harness changes a recording.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress

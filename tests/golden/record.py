@@ -3,8 +3,6 @@
 The listings come out the same on each run. Stores, snapshots and backups contain random ids and salts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

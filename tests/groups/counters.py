@@ -1,7 +1,5 @@
 """Helpers for groups of `Counter` in this process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Calls to a `Counter` on the nodes of a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -3,8 +3,6 @@
 The builder is the subject, so these tests call it directly.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

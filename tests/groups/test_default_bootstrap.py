@@ -1,7 +1,5 @@
 """Without `bootstrap_expect`, one slip does not give a group on fixed ports a second cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

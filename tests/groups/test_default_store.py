@@ -1,7 +1,5 @@
 """A node that has a data directory keeps its log there, on every way to join a group."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

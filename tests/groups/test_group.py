@@ -1,7 +1,5 @@
 """The `Group` API, with several nodes in one process on in-memory links and stores."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -3,8 +3,6 @@
 The test of expiry uses the simulator, which controls the time of the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What a group does, and what it logs, when its nodes cannot reach each other's addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import NoReturn

@@ -1,7 +1,5 @@
 """What an operator can do about timers and migrations that fail, kill the process or take long."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

@@ -3,8 +3,6 @@
 The tests use the simulator, to lose messages and crash nodes at exact moments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The awaitable conditions of `When`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,8 +4,6 @@ The files and the commands come from the page. Only the ports differ, and the me
 through a module that a test can edit. The Django project of the page's reader is `DJANGO_PROJECT`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The notebook's cells count exactly, in a real kernel."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 from importlib import import_module

@@ -1,7 +1,5 @@
 """A program that PyInstaller has frozen without options finds the backends and the data files."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Each recipe for a server serves through a reload under load, with an exact count."""
 
-from __future__ import annotations
-
 import runpy
 import shutil
 import signal

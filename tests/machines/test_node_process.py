@@ -1,7 +1,5 @@
 """A `Machine` in a node process: loaded by name, driven with JSON, traced and dumped."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots of the built-in state machines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from decimal import Decimal

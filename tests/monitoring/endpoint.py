@@ -1,7 +1,5 @@
 """Helpers for the tests of the monitoring endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager

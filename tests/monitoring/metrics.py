@@ -1,7 +1,5 @@
 """A node's Prometheus metrics, and the rules and the dashboard that use them."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The routes of the monitoring endpoint, on its own port and mounted in an application."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

@@ -1,7 +1,5 @@
 """The dashboard in a real Chromium."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """The Prometheus metrics, and the reference, rules and dashboard that name them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

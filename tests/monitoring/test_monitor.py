@@ -1,7 +1,5 @@
 """`Monitor`: the status of a node from other threads, also while the node stalls or closes."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A real Prometheus scrapes three real nodes with the configuration and the rules that are shipped."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The monitoring server limits what a client can cost, and leaves the application's process as it was."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

@@ -1,7 +1,5 @@
 """Change the consensus core in one place at a time, and list the changes that no check notices."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

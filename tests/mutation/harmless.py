@@ -1,7 +1,5 @@
 """The surviving mutations that are known to be harmless, from `harmless.txt`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """The mutations of a source file, and how one is applied to a running process."""
 
-from __future__ import annotations
-
 import ast
 import hashlib
 from collections import Counter

@@ -7,8 +7,6 @@ the cheapest, and stops at the first failure. A mutation can loop for ever, so t
 on its CPU time and its memory. Reaching one counts as a failure.
 """
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import resource

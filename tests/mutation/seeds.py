@@ -1,7 +1,5 @@
 """A few seeds of the consensus simulator. They cost the most, so a mutation meets them last."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.core import Simulation

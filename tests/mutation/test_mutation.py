@@ -1,7 +1,5 @@
 """`make mutate` reports exactly the changes that no check notices, and leaves the tree as it is."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Results and errors can be copied and pickled."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 

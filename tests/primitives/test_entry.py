@@ -1,7 +1,5 @@
 """Equality of log entries."""
 
-from __future__ import annotations
-
 from mosaik.primitives.entry import EntryKind, seal
 
 

@@ -1,7 +1,5 @@
 """Signed peer entries cannot be forged or modified in transit."""
 
-from __future__ import annotations
-
 import pickle
 
 import msgspec

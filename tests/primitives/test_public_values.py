@@ -4,8 +4,6 @@ The types are found by walking the packages' exports, and a sample is built from
 new type that this file cannot build fails here: add it to `SAMPLES`.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import enum

@@ -1,7 +1,5 @@
 """Tests that runs hold exactly the entries that `seal` produces, and that decoding checks everything."""
 
-from __future__ import annotations
-
 import struct
 from itertools import pairwise
 from typing import Any

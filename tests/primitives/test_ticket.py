@@ -1,7 +1,5 @@
 """The `Ticket` value type."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

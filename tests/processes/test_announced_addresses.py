@@ -1,7 +1,5 @@
 """Nodes that listen on all interfaces, in network namespaces with several interfaces."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

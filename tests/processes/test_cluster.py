@@ -1,7 +1,5 @@
 """Node processes that are killed, paused and restarted."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A forked child keeps none of a node's descriptors, and leaves its parent undisturbed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

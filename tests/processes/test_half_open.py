@@ -1,7 +1,5 @@
 """A thousand unauthenticated peers that stall at different stages of the handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from pathlib import Path

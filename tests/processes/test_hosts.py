@@ -1,7 +1,5 @@
 """Three hosts in network namespaces, with real network partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

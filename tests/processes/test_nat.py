@@ -1,7 +1,5 @@
 """Members behind a real one-to-one NAT, in network namespaces."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

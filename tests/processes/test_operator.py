@@ -1,7 +1,5 @@
 """Operating real nodes: inspect, backup, restore and leave on shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Two of three disks are lost. The survivor forces a new cluster, which rejects a returning old voter."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

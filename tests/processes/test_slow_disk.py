@@ -1,7 +1,5 @@
 """A disk whose every sync takes 200 ms slows commands down, and blocks no event loop."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

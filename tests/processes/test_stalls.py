@@ -4,8 +4,6 @@ These tests count the commands of one turn, which a slow computer only lowers. `
 milliseconds, in its part `stalls`.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

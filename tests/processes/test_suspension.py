@@ -1,7 +1,5 @@
 """A leader whose clock stood still while it was replaced serves no stale read."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Admission to a group of real nodes by the tickets that ``mosaik node`` presents and requires."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -1,7 +1,5 @@
 """Three node processes on the example user-defined store, selected in their configuration files."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

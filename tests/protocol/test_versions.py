@@ -1,7 +1,5 @@
 """Two members use the highest protocol version that both speak, or say why they cannot bond."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

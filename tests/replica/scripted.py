@@ -1,7 +1,5 @@
 """A replica's driver around a consensus core whose effects a test supplies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """A running node notices that its files were deleted or replaced, and saves what it still holds."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

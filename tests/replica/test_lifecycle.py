@@ -1,7 +1,5 @@
 """How a group ends or recovers: after bugs, machine errors, store failures and concurrent closes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """No query sees a state that is still being loaded, and a restarted member loads its own without a quorum."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncGenerator, Callable

@@ -1,7 +1,5 @@
 """Rotating the group key among members, one of which may belong to a thief of the old key."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

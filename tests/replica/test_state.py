@@ -1,7 +1,5 @@
 """`when().online()` waits for catch-up, and `when().voter()` for a committed promotion."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

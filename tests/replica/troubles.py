@@ -1,7 +1,5 @@
 """Observes the retries and the problems of a replica."""
 
-from __future__ import annotations
-
 from tests.support.members import AnyGroup
 from tests.support.probes import counters_of, replica_of
 from tests.waiting import until

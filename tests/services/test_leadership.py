@@ -1,7 +1,5 @@
 """The spreading of many groups' leaders over the nodes. `upgrades/test_mixed_members.py` tests the fit."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """``make simulate``: run deterministic fault simulations of a group."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

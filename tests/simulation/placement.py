@@ -1,7 +1,5 @@
 """Liveness checks of scenarios with zones: a quiet group spreads its votes, and drops absent learners."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import combinations
 from typing import Final

@@ -1,7 +1,5 @@
 """Run one seed, format the command that replays it, and shrink a failing scenario."""
 
-from __future__ import annotations
-
 import random
 import traceback
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """The parameters of a simulation run: nodes, workload, fault rates and duration."""
 
-from __future__ import annotations
-
 import copy
 import random
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Run many seeds in parallel processes, and summarize their failures and coverage."""
 
-from __future__ import annotations
-
 import multiprocessing
 import signal
 import threading

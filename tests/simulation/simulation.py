@@ -24,8 +24,6 @@ Safety properties (`checks`) are checked in every phase: after each step of a co
 and after each write to disk, and on each response to a client.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, TextIO
 
 from mosaik.groups import Group

@@ -14,8 +14,6 @@ Megabytes of commands would make a run expensive. The second check scales the li
 and keeps their proportions. Ten commands then fill a write, and a snapshot fills many windows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Generator

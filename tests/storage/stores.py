@@ -1,7 +1,5 @@
 """Helpers for locating durable stores and using them in child processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Generator, Sequence

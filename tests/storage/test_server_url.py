@@ -1,7 +1,5 @@
 """The spellings of a database server's URL."""
 
-from __future__ import annotations
-
 import traceback
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of storage URLs and their options."""
 
-from __future__ import annotations
-
 import errno
 import os
 import traceback

@@ -1,7 +1,5 @@
 """Tests of the writer thread: ordering, group commit, and which batches an error affects."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """Nodes on an in-memory hub."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

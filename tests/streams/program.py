@@ -3,8 +3,6 @@
 Arguments: the role, an address, a data directory and the directory of the issuers' keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

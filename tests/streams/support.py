@@ -3,8 +3,6 @@
 They run no group, so they start plain nodes and do not use `members`.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Keys, types, tickets, and peers that break the protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Order, gaps, bounds and the end of a stream."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A consumer is told when it may have missed a producer altogether, and otherwise is not."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Order, gaps and revocation between real processes, over TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

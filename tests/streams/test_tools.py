@@ -1,7 +1,5 @@
 """Streams through the blocking API, the status and the metrics."""
 
-from __future__ import annotations
-
 import pytest
 from prometheus_client import CollectorRegistry
 

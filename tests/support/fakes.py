@@ -1,7 +1,5 @@
 """A minimal node and store for group tests, with hooks for injecting faults."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import threading

@@ -17,8 +17,6 @@ Each method takes presets of `Settings`, and then single ones: ``members.start(S
 A feature adds presets and functions over `Member`, and no harness of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path

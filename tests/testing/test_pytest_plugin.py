@@ -1,7 +1,5 @@
 """The pytest plugin: import cost, the `mosaik` marker and the `cluster` fixture."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

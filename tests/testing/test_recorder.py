@@ -1,7 +1,5 @@
 """`Recorder` keeps applied commands, leaves unknown outcomes open and drops rejected commands."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

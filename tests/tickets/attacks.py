@@ -1,7 +1,5 @@
 """Attack tokens. Each has exactly one defect."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import NamedTuple

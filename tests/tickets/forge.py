@@ -1,7 +1,5 @@
 """Hand-made tokens with arbitrary content, independent of PyJWT and `JwtTicketBuilder`."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

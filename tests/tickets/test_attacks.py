@@ -1,7 +1,5 @@
 """Each attack is rejected for the expected reason."""
 
-from __future__ import annotations
-
 import json
 import math
 import tracemalloc

@@ -1,7 +1,5 @@
 """The attack tokens, presented over TLS by a real node that tries to bond with another."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

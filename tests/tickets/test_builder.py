@@ -1,7 +1,5 @@
 """`JwtTicketBuilder`: the claims that it writes, and the tickets that it refuses to build."""
 
-from __future__ import annotations
-
 import json
 import time
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Strict and canonical JSON, and base64url."""
 
-from __future__ import annotations
-
 import json
 import math
 from typing import Any

@@ -1,7 +1,5 @@
 """`Expiration`: construction, ordering and comparison with the current time."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any

@@ -1,7 +1,5 @@
 """The `Jwt` validator: each rule, and the expiration that it returns."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import time

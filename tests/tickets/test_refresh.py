@@ -1,7 +1,5 @@
 """`add_ticket` refreshes a ticket any number of times, and keeps the tickets that groups depend on."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A validator's signature is unique to its configuration and independent of call order."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Validation of an entry's tickets, including validators that are faulty."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Transport fixtures. Every test runs on asyncio's event loop and, if installed, on uvloop."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 from collections.abc import AsyncIterator, Callable

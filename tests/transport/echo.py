@@ -1,7 +1,5 @@
 """An echo server, and raw clients that can send it arbitrary bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Handshakes without a badge share a budget. Those with one do not wait for it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

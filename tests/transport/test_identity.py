@@ -1,7 +1,5 @@
 """Node keys and data directories: persistence, locking and permissions."""
 
-from __future__ import annotations
-
 import os
 import signal
 import stat

@@ -1,7 +1,5 @@
 """The choice of the key exchange, also on hosts that forbid the cheap one."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """The `Link` contract, tested over both the memory and the TLS transport."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING

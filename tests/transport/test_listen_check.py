@@ -1,7 +1,5 @@
 """Which listen addresses count as unreachable for the peers."""
 
-from __future__ import annotations
-
 import socket
 from unittest import mock
 

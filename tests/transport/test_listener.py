@@ -1,7 +1,5 @@
 """`Listener` leaks no socket on close and survives accept errors."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

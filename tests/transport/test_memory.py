@@ -1,7 +1,5 @@
 """The memory transport: partitions, crashes and determinism."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Streams over one link: order, fairness, isolation and limits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from unittest.mock import Mock

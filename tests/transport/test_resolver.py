@@ -1,7 +1,5 @@
 """Dialling host names that resolve to several addresses or nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -1,7 +1,5 @@
 """The TLS transport: faulty servers, dead and slow peers, limits, and handling of keys."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

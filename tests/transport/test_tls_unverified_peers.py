@@ -1,7 +1,5 @@
 """The TLS transport rejects unverified and malicious clients, and keeps serving others."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Run mosaik's conformance kit on this backend: one test for every rule."""
 
-from __future__ import annotations
-
 from mosaik.testing.storage import BackendUnderTest, StorageConformance
 
 

@@ -1,7 +1,5 @@
 """Behavior that is specific to this store: torn frames, corrupt frames, and compaction."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

@@ -6,8 +6,6 @@ their tables.
 This script changes only a store without data. A store with data is migrated when it is first opened.
 """
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import context, op
 from alembic.util import CommandError

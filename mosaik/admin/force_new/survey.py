@@ -1,7 +1,5 @@
 """Read the stores that survived a quorum loss: what each log holds, and whether a recovery can use it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, NamedTuple

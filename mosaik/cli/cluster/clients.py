@@ -1,7 +1,5 @@
 """The decorators for the commands that call a state machine through a `Client`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """The connection options of the commands for a running cluster, and their exit statuses."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence

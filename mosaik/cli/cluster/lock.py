@@ -13,8 +13,6 @@ not outlive the lock, which can end in three ways:
 None of this works while this process is suspended. Only the fencing token protects against that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """``mosaik storage check``: run the conformance tests, which are called rules, on a backend."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager

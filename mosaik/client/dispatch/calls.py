@@ -7,8 +7,6 @@ books per batch: one record, one deadline and one range of sequence numbers. Whe
 need different treatment, because only some fit a frame or have been answered, it is split.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Sequence
 from copy import copy

@@ -4,8 +4,6 @@ Priorities are the only items that the machine decodes, because it must compare 
 admits only values with a total order, and a command checks its priorities before it changes anything.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Any, Final

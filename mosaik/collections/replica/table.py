@@ -1,7 +1,5 @@
 """The contents and commands of `Dict`, `Set`, `Cell` and `Once`: a dict of encoded keys and values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The contents and commands of `Vec`. A command with an index out of range has the result None."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any

@@ -6,8 +6,6 @@ it when they are truncated. Their indices are stored with the term and the vote,
 log of any length therefore reads two configuration entries and scans nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

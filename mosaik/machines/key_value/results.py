@@ -1,7 +1,5 @@
 """The result types of the `KeyValue` store, and the error with which it refuses a request."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -5,8 +5,6 @@ Clients, events and cached results may hold what was removed. So no later code m
 another meaning.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from mosaik.encoding.stable_text import respelled

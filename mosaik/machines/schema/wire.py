@@ -5,8 +5,6 @@ do not follow from the annotations alone: a class may be encoded as an array or 
 identifies it, or leave out a default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TypeAlias
 

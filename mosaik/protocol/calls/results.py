@@ -1,7 +1,5 @@
 """The results of commands and queries, and the futures that deliver results and changes of state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Unpack command entries into parallel lists, one for each field, so that they are applied in bulk."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

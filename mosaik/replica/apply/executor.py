@@ -8,8 +8,6 @@ of a `Machine` when it runs commands ahead of their commit. `ReplicaExecutor` ad
 `MachineKind` does with the entries that are not commands.
 """
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterator

@@ -21,8 +21,6 @@ Whatever concerns the two nodes rather than one group happens once per connectio
   heartbeats. While any does, every tick sends a ping.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -11,8 +11,6 @@ A blocked event loop also delays a write: the store's thread may lack the interp
 waits for the loop. So the timeout is counted in ticks of a timer, and a block of any length costs one tick.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -24,8 +24,6 @@ The requester then also asks for the snapshot's last entry, and gives up only if
 has both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Callable, Sequence

@@ -6,8 +6,6 @@ progress; see `mosaik.services.purge`.
 These classes and `MAX_FORMER` are part of the log format. A step may be logged twice.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

@@ -39,8 +39,6 @@ expects next. `take_expected` and `record_runs` handle many of those at once, ac
 changes only for those that were then applied, and does not depend on how entries are grouped.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A group without a continuous backup never imports the shipper's code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, MutableMapping
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast

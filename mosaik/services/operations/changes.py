@@ -1,7 +1,5 @@
 """The changes that a caller can ask of a running group: of its members, leader, version and settings."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Base classes that give a command or a query its own result type."""
 
-from __future__ import annotations
-
 import reprlib
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar

@@ -16,8 +16,6 @@ A reader may vanish, so a hold expires. Beyond the limits in bytes, the oldest h
 Their readers find the history compacted; none ever gets a gap.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator

@@ -11,8 +11,6 @@ be used without mosaik. But mosaik takes that lock first, before it calls any co
 *lends* the lock to the database that opens within the block.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ The order of keys is tested only at small indexes. A store whose keys are padded
 for years, so it fails the conformance kit, but not the join.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 

@@ -15,8 +15,6 @@ segment. The framework then reports or repairs it like any other corrupt entry; 
 that is merely shorter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Final

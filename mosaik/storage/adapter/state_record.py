@@ -1,7 +1,5 @@
 """The *state record*, which is the value of `Storage.state`, and how logs share a store's indexes."""
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 

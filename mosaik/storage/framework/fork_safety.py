@@ -12,8 +12,6 @@ which also keeps the engine's connections, pools and cursors alive. The kernel r
 the process ends.
 """
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """`GroupLog`: the handle through which one log of a store is read and written."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager

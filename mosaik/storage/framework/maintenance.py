@@ -3,8 +3,6 @@
 They work on logs that no group has open, including logs that are too corrupt to be opened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """`Store`, and the pool through which the groups of one process share a store that they all name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar, overload

@@ -20,8 +20,6 @@ was kept as a segment of a log with a reserved key, and the state record as a me
 indexes. So are the values of a store that has the present format beside an unfinished copy in the old one.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

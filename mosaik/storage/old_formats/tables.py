@@ -8,8 +8,6 @@ got their metas last and lost them first, in the transaction that switched the f
 if, and only if, they have a meta.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol, TypeAlias

@@ -1,7 +1,5 @@
 """Check that a restored state machine behaves like one that applied every command."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice

@@ -37,8 +37,6 @@ first refuted key. Each round restarts the search, which repeats a ninth of the 
 one key's search in memory.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import pairwise

@@ -19,8 +19,6 @@ with the check of `assert_snapshot_equivalent`, and is repeated under other hash
 shrunk like those of a step.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress

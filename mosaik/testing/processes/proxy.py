@@ -13,8 +13,6 @@ A cluster runs its proxy in a thread. Otherwise a test that blocks its own event
 every link.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """A database server in a testcontainers container."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from contextlib import suppress

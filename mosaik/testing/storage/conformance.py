@@ -1,7 +1,5 @@
 """The conformance kit as a pytest base class."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING, ClassVar
 

@@ -1,7 +1,5 @@
 """Backends whose stores share one server, which the kit kills but cannot trace."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from pathlib import Path

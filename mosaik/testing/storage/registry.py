@@ -5,8 +5,6 @@ A rule is a function with an id, whose docstring states the requirement. The pyt
 list the same rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """A named set of verifying keys that can be rotated while groups run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 ``make soak PART=kills-BACKEND`` performs a thousand kills.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack

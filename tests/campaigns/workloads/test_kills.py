@@ -1,7 +1,5 @@
 """Twenty kills under load lose no acknowledged command, and the clients' history is linearizable."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

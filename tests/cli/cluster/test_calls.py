@@ -1,7 +1,5 @@
 """``mosaik query`` and ``mosaik execute``, called in this process against an embedded member."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

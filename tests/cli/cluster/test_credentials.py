@@ -1,7 +1,5 @@
 """``mosaik key issue`` and ``mosaik key revoke``, called in this process against an embedded member."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

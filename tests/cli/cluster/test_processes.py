@@ -1,7 +1,5 @@
 """``mosaik lock``, ``cluster up`` and the watches as real processes, with real signals."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

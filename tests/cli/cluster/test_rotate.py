@@ -1,7 +1,5 @@
 """``mosaik key rotate``: the commands that edit a key file, and a rotation of real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """``mosaik stream``, called in this process against an embedded producer."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The servers that a log is copied to, and the content that a copy must keep."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A stopped node whose configuration no longer matches its log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from mosaik.cli import main

@@ -1,7 +1,5 @@
 """``mosaik log backup``, ``restore`` and ``reset``."""
 
-from __future__ import annotations
-
 import io
 import json
 import resource

@@ -1,7 +1,5 @@
 """``mosaik log copy``: between any two backends, and safe to interrupt."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """``mosaik log inspect``: the summary of a store, and the corruption that it detects."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Formatting of entry payloads, with and without a session header."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

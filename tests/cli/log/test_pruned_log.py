@@ -1,7 +1,5 @@
 """The `mosaik log` commands keep a pruned log together with its snapshot, or change nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

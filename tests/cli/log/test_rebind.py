@@ -1,7 +1,5 @@
 """``mosaik log rebind``: the remedy for a deliberately changed group parameter."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``mosaik log verify`` and ``dump``."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

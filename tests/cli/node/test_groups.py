@@ -3,8 +3,6 @@
 Most tests start their own node, because `Network.join` is their subject.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

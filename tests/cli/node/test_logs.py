@@ -1,7 +1,5 @@
 """The JSON log of ``mosaik node``."""
 
-from __future__ import annotations
-
 import json
 import logging
 import subprocess

@@ -1,7 +1,5 @@
 """A node returns the memory that it has freed."""
 
-from __future__ import annotations
-
 import platform
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The default quota of a `KeyValue` store under ``mosaik node``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

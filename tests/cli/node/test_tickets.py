@@ -1,7 +1,5 @@
 """Reloading a node's ticket and issuer keys, as on SIGHUP, never replaces valid ones with invalid ones."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Helpers that create the surviving stores of a group."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``mosaik recover`` and ``log backup --salvage`` on corrupt logs."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

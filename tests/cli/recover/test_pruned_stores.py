@@ -1,7 +1,5 @@
 """`mosaik recover` on pruned logs: the chosen log keeps its state, or nothing changes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

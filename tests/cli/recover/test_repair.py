@@ -1,7 +1,5 @@
 """``mosaik recover repair``: replacing corrupt entries with copies from the group's other stores."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

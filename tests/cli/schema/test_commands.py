@@ -1,7 +1,5 @@
 """``mosaik schema``, and what else the command line says about a schema, against embedded members."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """``mosaik storage check``: the report card as text and as JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 

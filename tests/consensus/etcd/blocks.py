@@ -1,7 +1,5 @@
 """A parser for the data-driven test files of etcd's Raft library."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final, NamedTuple

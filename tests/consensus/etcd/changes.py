@@ -5,8 +5,6 @@ letter and a node number: `v1` makes node 1 a voter, `l1` makes it a learner, `r
 `u1` updates metadata that Raft ignores.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from enum import Enum

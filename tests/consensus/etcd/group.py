@@ -9,8 +9,6 @@ is translated into an action of its node:
 - `r1`: leave the group. A non-member repeats its leave request, as it would after a lost reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

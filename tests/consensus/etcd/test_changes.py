@@ -4,8 +4,6 @@
 of etcd's output are not compared.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import reduce

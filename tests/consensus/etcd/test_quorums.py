@@ -6,8 +6,6 @@ time and a candidate uses a single configuration (thesis §4.1). The cases with 
 skipped too. etcd uses it for an absent half, and mosaik has no configuration without voters.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """When a replica with a suspect tail may vote and count toward the quorum again."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.consensus.faults import corrupt_tail

@@ -1,7 +1,5 @@
 """The detection of rolled-back stores by their peers, and two related edge cases."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A volatile cluster is declared lost only if no reachable replica can still continue it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A process crashes at a random moment while members leave a group of durable and volatile replicas."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The group stays safe and recovers while its settings change under faults."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -4,8 +4,6 @@ Each mutant replaces functions of the core by name, for one test. The test also 
 correct core passes the seed that exposed the mutant.
 """
 
-from __future__ import annotations
-
 from tests.consensus.mutants import lease, membership, raft, scenarios, service, snapshot, stores
 from tests.consensus.mutants.mutant import Mutant
 from tests.consensus.mutants.raft import counts_old_terms

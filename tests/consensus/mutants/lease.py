@@ -1,7 +1,5 @@
 """Mutants of read leases: the wait of a new leader, the loan, the commit limit, and the clocks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

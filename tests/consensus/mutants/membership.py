@@ -1,7 +1,5 @@
 """Mutants of bootstrap, merging and durability."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A planted bug that the consensus simulator must detect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

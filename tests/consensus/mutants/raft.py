@@ -1,7 +1,5 @@
 """Mutants of elections and replication."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The scenarios that expose the mutants, and that the correct core must pass."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.simulation.checks.read_lease import CLOCK_RATES

@@ -1,7 +1,5 @@
 """Mutants of configuration changes, reads and the order of control entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.consensus.effects import ReadReady

@@ -1,7 +1,5 @@
 """Mutants of log compaction and the installation of snapshots."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

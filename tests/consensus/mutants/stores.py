@@ -1,7 +1,5 @@
 """Mutants of the rules for stores that have failed or were restored."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.consensus.faults import applied, sync_failure

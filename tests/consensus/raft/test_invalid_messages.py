@@ -1,7 +1,5 @@
 """Malformed messages from a member change no state and crash no replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The index that a replica must apply before it is online."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from mosaik.consensus import Effects, Input, View

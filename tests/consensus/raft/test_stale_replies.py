@@ -3,8 +3,6 @@
 Most cases also run with a planted bug, to show that they can fail.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

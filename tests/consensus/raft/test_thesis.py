@@ -1,7 +1,5 @@
 """Individual rules of Raft, named after the sections of Ongaro's thesis that state them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

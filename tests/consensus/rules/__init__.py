@@ -4,8 +4,6 @@ The simulator finds a mutant (``tests/consensus/mutants``) only if some seed hap
 rule has its own scenario, so a change that breaks a rule fails at once and under that rule's name.
 """
 
-from __future__ import annotations
-
 from tests.consensus.rules import faults, membership, raft
 from tests.consensus.rules.rule import RULES, Rule
 from tests.planting import Bug

@@ -1,7 +1,5 @@
 """Helpers that build small clusters and inject single inputs and messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeVar
 

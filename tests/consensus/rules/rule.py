@@ -1,7 +1,5 @@
 """A rule of the core, with its scenario and the planted bugs that the scenario must catch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Voters whose wall clocks a test can set."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

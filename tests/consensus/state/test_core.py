@@ -1,7 +1,5 @@
 """A replica refuses to start from a recovered state that contradicts itself."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The in-memory log, compared with a plain list."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

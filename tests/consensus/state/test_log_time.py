@@ -1,7 +1,5 @@
 """Log time under wrong wall clocks: it advances by elapsed time, never goes back, and jumps are reported."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.consensus.state.log_time import STEP_AFTER, LogClock

@@ -1,7 +1,5 @@
 """Quorum arithmetic, compared with a brute-force implementation."""
 
-from __future__ import annotations
-
 import random
 from itertools import product
 

@@ -9,8 +9,6 @@ Commands reach the machine through the namespaces of its PID 1. Each first looks
 machine has, so that none can run on the developer's system.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import uuid

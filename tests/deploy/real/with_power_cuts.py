@@ -10,8 +10,6 @@ the file system mounted. So the kernel releases the mount and the loop device ho
 The loop device has no volatile cache, and tears no write. The conformance kit simulates those faults.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

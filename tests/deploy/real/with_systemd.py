@@ -4,8 +4,6 @@ One throwaway machine serves all tests, and each test begins with an empty node.
 so the test first downloads the wheels that its pip needs.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

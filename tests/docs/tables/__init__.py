@@ -5,8 +5,6 @@ tables. `make docs` writes them between the comments `NAME: begin` and `NAME: en
 `test_tables.py` fails if a page is stale.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the `#:` comments that describe constants in the source."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

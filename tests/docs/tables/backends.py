@@ -1,7 +1,5 @@
 """The options of storage URLs, each described in the docstring of the class that takes it."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterator

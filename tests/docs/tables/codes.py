@@ -1,7 +1,5 @@
 """The exit statuses and connection options of the command line, and the codes of failed connections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from importlib import import_module
 from pathlib import Path

@@ -14,8 +14,6 @@ Braces hold an expression in the names of that module and of `_Names`, optionall
 gets its remedy from there. To publish a limit, also add its constant to `TABLES`.
 """
 
-from __future__ import annotations
-
 import inspect
 import posixpath
 import re

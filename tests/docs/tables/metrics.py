@@ -1,7 +1,5 @@
 """The metrics with their help texts, the problems of the status, and the alert rules."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

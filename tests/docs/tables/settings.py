@@ -1,7 +1,5 @@
 """The settings, from the docstring of each section's class: its paragraphs, and then its `Attributes:`."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The tables of the design note on the simulator."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Each round has its own seed and starts both servers empty. The exit status is 1 if a reply differs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

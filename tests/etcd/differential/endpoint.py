@@ -1,7 +1,5 @@
 """A blocking client of an etcd endpoint. Requests and replies have the JSON form of their messages."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -3,8 +3,6 @@
 docs/reference/etcd.md lists these differences for users. Keep the two in step.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any, Final, cast

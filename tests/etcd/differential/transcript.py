@@ -1,7 +1,5 @@
 """Records what etcd answers, and finds where another server answers otherwise."""
 
-from __future__ import annotations
-
 import difflib
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Every reply must be independent of timing. A watch is therefore read only up to 
 report, and all watches are read before a compaction, which would cancel those that lag.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 from collections.abc import Callable

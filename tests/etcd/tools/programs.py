@@ -1,7 +1,5 @@
 """Finds and runs the programs of other projects."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """etcdctl, which is built on etcd's Go client, works with a member."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.etcd.servers import address_of, mosaik_members

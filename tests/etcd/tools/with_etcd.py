@@ -1,7 +1,5 @@
 """Fresh requests get the same replies from the installed etcd and from mosaik."""
 
-from __future__ import annotations
-
 import os
 import sys
 

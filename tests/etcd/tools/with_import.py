@@ -1,7 +1,5 @@
 """``mosaik kv import`` from the installed etcd into real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """kube-apiserver keeps its objects in three members, and loses none when their leader is killed."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from pathlib import Path

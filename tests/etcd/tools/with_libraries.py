@@ -1,7 +1,5 @@
 """Client libraries work with a follower: aetcd over gRPC, and etcd3gw through the JSON gateway."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """etcdctl and client libraries log in with a password, where only the server has a certificate."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Follows the guides: PostgreSQL fails over after an election in the group, and after a move from etcd."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

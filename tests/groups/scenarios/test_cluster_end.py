@@ -1,7 +1,5 @@
 """What callers see when a cluster is abandoned or lost, or a shared store fails."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A graceful leader change fails no command and no query, whichever node submits it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import warnings

@@ -1,7 +1,5 @@
 """A group stays linearizable while its leader changes under load."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

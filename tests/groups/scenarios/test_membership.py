@@ -1,7 +1,5 @@
 """Replacement of voters that shut down, and groups that mix durable and volatile replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -3,8 +3,6 @@
 The tests with several members use the simulator, which controls their clocks and links.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`Group.reconfigure` changes the settings on every member, and they last."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

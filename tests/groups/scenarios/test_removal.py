@@ -1,7 +1,5 @@
 """`Group.remove`: one member removes another permanently."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.errors import GroupError

@@ -1,7 +1,5 @@
 """A member returns after its group was deleted and created again without it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

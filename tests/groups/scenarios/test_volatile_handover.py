@@ -1,7 +1,5 @@
 """A volatile voter that closes passes the group's state on to a durable replica."""
 
-from __future__ import annotations
-
 import asyncio
 
 from mosaik.groups import Consistency

@@ -1,7 +1,5 @@
 """The first release, and two that add a field or a command without a version."""
 
-from __future__ import annotations
-
 from tests.groups.upgrades.releases import field, method, release
 
 NOTE = field("note: str = ''")

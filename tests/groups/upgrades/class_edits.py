@@ -1,7 +1,5 @@
 """Edits that add a class to a release."""
 
-from __future__ import annotations
-
 from tests.groups.upgrades.releases import Edit, attribute
 
 

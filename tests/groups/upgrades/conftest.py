@@ -1,7 +1,5 @@
 """The settings of members that restart with other code."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Drives and inspects a member that runs one of the `releases`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.machines.schema.spec import revision_of

@@ -1,7 +1,5 @@
 """Two versions of a hand-written machine, and helpers for members that restart with other code."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager

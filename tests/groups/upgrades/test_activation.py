@@ -1,7 +1,5 @@
 """When a machine version comes into force, and what the machine sees of that."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Changes without a version: when they are recorded, and what a rollout and a rollback see."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Stored values keep their class while classes are renamed, and while similar ones are added."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.errors import ConfigError

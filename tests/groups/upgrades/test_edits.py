@@ -1,7 +1,5 @@
 """Edits whose effect on stored values is easy to miss: each keeps them, or is refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

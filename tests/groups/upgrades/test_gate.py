@@ -1,7 +1,5 @@
 """Requests that are newer than the machine version in force."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

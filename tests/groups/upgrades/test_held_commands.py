@@ -1,7 +1,5 @@
 """A command is held, and then refused, rather than acknowledged with a default that could still change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from functools import partial

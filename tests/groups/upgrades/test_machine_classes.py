@@ -1,7 +1,5 @@
 """A `Machine` in a running group, across versions, sessions and snapshots."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """Additions and edited defaults, together with the operations on a group and the kinds of its members."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, cast
 

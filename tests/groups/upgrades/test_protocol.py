@@ -1,7 +1,5 @@
 """When a group learns that every member speaks a new protocol version."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from typing import Final

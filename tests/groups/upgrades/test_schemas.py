@@ -1,7 +1,5 @@
 """Commands that were changed without a new machine version."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Annotated, Any

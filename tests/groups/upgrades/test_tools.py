@@ -1,7 +1,5 @@
 """The version in force, as clients and the offline tools see it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

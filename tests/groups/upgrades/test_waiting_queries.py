@@ -1,7 +1,5 @@
 """A release adds an index, and calls that worked before read it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Drives a `KeyValue` machine without a group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The commands of an import, without a group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The `KeyValue` machine and the event history, without a group."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keys, ranges, transactions, chosen lease ids and the quota of `KeyValue`, without a group."""
 
-from __future__ import annotations
-
 import random
 from operator import attrgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """The digest of a machine's state."""
 
-from __future__ import annotations
-
 from mosaik import Machine
 
 

@@ -1,7 +1,5 @@
 """Two versions of a machine that books seats."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Annotated
 

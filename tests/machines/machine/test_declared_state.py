@@ -1,7 +1,5 @@
 """The snapshots and digests of a `Machine`'s declared state, and the checks of `MachineHarness`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Payloads are generated as plain MessagePack, so they bypass the checks of handles and clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta

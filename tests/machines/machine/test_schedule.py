@@ -3,8 +3,6 @@
 Groups run in the simulator, which controls their clocks.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a `Machine` may keep outside its rows: immutable settings, and what is marked as `Local`."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import logging

@@ -4,8 +4,6 @@ mypy and basedpyright check this file. Both report an ignore comment that suppre
 one asserts that its line is an error.
 """
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 from mosaik import Client, Machine, Network, command, query

@@ -3,8 +3,6 @@
 Arguments: the event loop, how to fork, the storage URL and a directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

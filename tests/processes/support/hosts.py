@@ -1,7 +1,5 @@
 """A cluster whose nodes each run on a host of their own, such as a network namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -4,8 +4,6 @@ Each namespace has one interface. A bridge in a further namespace connects them,
 own network is not touched. This requires root.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Runs an operator's commands against node processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """A machine for nodes with a planted bug."""
 
-from __future__ import annotations
-
 from mosaik.consensus.raft import leader, read_index
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.requests import PendingRead

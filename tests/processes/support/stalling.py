@@ -1,7 +1,5 @@
 """State machines with a planted bug that stalls their node's event loop."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ The nodes must be started with ``Cluster(..., wrapper=WRAPPER)``, which runs thi
 replaces `time.monotonic`, and hides uvloop, whose clock cannot be replaced.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import signal

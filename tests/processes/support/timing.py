@@ -1,7 +1,5 @@
 """Consensus settings under which node processes elect a leader quickly."""
 
-from __future__ import annotations
-
 FAST = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,

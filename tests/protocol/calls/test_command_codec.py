@@ -1,7 +1,5 @@
 """Validation of commands, at the call and on the leader."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Consensus parameters, and the group id that is derived from them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Issuing, storing and reading credentials."""
 
-from __future__ import annotations
-
 import base64
 import pickle
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The group key: its sources, its secrecy and its proofs."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from pathlib import Path

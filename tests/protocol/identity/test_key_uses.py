@@ -1,7 +1,5 @@
 """A rotation accounts for everything else that the old key opens on the members."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

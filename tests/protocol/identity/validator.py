@@ -1,7 +1,5 @@
 """A ticket validator that accepts one fixed ticket."""
 
-from __future__ import annotations
-
 from mosaik.errors import InvalidTicket
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry

@@ -1,7 +1,5 @@
 """The applier: order, time slices, and reads from memory or the store."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

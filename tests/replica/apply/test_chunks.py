@@ -1,7 +1,5 @@
 """Replicas are identical however their entries are divided into chunks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from math import inf

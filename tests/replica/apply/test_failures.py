@@ -1,7 +1,5 @@
 """An exception fails the command of a `Machine`, and stops the replica of a `StateMachine`."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from dataclasses import dataclass

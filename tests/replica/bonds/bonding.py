@@ -1,7 +1,5 @@
 """Members that bond, and outsiders that act out either side of the handshake."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.errors import LinkClosed

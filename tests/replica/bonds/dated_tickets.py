@@ -1,7 +1,5 @@
 """A validator of tickets that begin, expire and can be revoked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.errors import InvalidTicket

@@ -1,7 +1,5 @@
 """Nodes that find each other by real discovery, over the memory transport."""
 
-from __future__ import annotations
-
 from typing import Any, Unpack
 
 from mosaik.machines import Counter

@@ -1,7 +1,5 @@
 """Fills the catalog with peers that only claim to be members."""
 
-from __future__ import annotations
-
 import time
 
 from mosaik.primitives.ids import Digest

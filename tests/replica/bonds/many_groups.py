@@ -1,7 +1,5 @@
 """Joins many groups on the same nodes."""
 
-from __future__ import annotations
-
 from mosaik.groups import ConsensusConfig, GroupKey
 from tests.support.fakes import FakeNode, FakeStore
 from tests.support.members import AnyGroup, Members

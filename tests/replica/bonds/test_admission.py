@@ -1,7 +1,5 @@
 """Ticket checks on bonds: which peers are admitted, and when their bonds end."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Bonds: the acceptor's side of the handshake, messages on a bond, and termination."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any

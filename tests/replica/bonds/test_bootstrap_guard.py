@@ -1,7 +1,5 @@
 """A node without a log never bootstraps a second cluster beside the one that it should join."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

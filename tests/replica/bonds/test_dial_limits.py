@@ -1,7 +1,5 @@
 """Dial limits on nodes with many groups, which share their connections."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The limit on the concurrent elections of a node's groups."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

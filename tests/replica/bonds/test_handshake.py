@@ -1,7 +1,5 @@
 """The initiator verifies the acceptor, and the acceptor limits half-open handshakes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Handshakes over TLS with a real node that falsely lists the group."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

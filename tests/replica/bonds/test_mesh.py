@@ -1,7 +1,5 @@
 """Which link survives when both peers dial, or one dials twice."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

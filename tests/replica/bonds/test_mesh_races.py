@@ -1,7 +1,5 @@
 """Bonds that end in the same turn in which a bond is formed or the group ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

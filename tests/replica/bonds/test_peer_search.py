@@ -1,7 +1,5 @@
 """Members still bond when many unverified peers list the group."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

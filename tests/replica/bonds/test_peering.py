@@ -1,7 +1,5 @@
 """What the groups of a node share: one connection per peer, and the node's entry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

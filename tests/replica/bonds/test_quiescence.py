@@ -1,7 +1,5 @@
 """Quiescent groups: they take no steps, and each kind of failure wakes them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any

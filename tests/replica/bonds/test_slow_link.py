@@ -1,7 +1,5 @@
 """Large commands on a slow link."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """A node does not bootstrap a group beside a log that it does not serve, and every printed remedy works."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

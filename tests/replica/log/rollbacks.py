@@ -1,7 +1,5 @@
 """A group whose stores are on servers that can go back to an earlier state."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A node on a simulated disk, whose entries a test can corrupt."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """A group whose stores a test can make fail."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Groups on real links and stores keep acknowledged commands across restarts."""
 
-from __future__ import annotations
-
 import importlib.util
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A replica gives up no intact entry for a snapshot that cannot be read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path

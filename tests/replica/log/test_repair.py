@@ -1,7 +1,5 @@
 """A replica repairs corrupt acknowledged entries from its peers before it takes part again."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

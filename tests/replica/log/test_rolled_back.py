@@ -1,7 +1,5 @@
 """A running node never goes back when its store does."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

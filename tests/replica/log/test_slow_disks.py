@@ -1,7 +1,5 @@
 """Reads and handovers on slow disks. These tests use the simulator, whose disks take virtual time."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """All writes share one timer, and each is given the whole stall timeout."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Nodes whose store does not declare `SYNC_FAILURE_SAFE`, after a write to it has failed."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import pickle

@@ -1,7 +1,5 @@
 """A log that was never used does not block a join with other parameters or validators; any other log does."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Groups on a `Storage` instance."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

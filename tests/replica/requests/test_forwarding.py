@@ -1,7 +1,5 @@
 """The leader's queue of forwarded commands: its limits, and what it refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, cast
 

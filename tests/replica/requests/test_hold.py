@@ -1,7 +1,5 @@
 """Commands that no leader has appended are held and sent again: once, in order, and within limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

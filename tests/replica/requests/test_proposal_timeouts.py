@@ -1,7 +1,5 @@
 """How long commands wait for a leader that is silent, slow or busy."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """The order and outcome of commands in the proposal pipeline."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Strong queries run only on a state that has applied the confirmed read index."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

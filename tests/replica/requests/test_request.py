@@ -1,7 +1,5 @@
 """Tests of requests whose commands each have their own outcome."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The session table: order, duplicates, the end of sessions, idempotency keys, and its limits."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, make_dataclass
 from itertools import takewhile

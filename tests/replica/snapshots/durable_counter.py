@@ -1,7 +1,5 @@
 """A machine with its own durable state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

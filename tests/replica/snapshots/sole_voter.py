@@ -1,7 +1,5 @@
 """A single durable node whose machine and snapshot store can be stopped or made to fail."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable

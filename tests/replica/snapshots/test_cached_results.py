@@ -1,7 +1,5 @@
 """The session table comes back from a snapshot in its order, with results of the same types."""
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import enum

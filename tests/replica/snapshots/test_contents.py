@@ -1,7 +1,5 @@
 """Capturing and restoring a machine's state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 

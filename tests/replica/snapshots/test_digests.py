@@ -1,7 +1,5 @@
 """Members take snapshots at the same index, and report states that differ there."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """A node whose log store is full prunes its own log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from pathlib import Path

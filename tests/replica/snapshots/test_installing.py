@@ -1,7 +1,5 @@
 """The driver when a snapshot replaces the log, or the log is erased, while other work is in progress."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, cast

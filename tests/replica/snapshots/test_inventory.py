@@ -1,7 +1,5 @@
 """The inventory deletes no file that may be needed, and bounds what slow members retain."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from mosaik import SnapshotPolicy

@@ -1,7 +1,5 @@
 """A node process that snapshots constantly loses nothing when it is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

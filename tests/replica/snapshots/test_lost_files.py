@@ -1,7 +1,5 @@
 """A member whose snapshots or entries are corrupt recovers from its peers, although logs are pruned."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing

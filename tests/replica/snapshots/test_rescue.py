@@ -1,7 +1,5 @@
 """A member saves what it has applied when its log is rolled back, and a recovery continues from there."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """A node restores its machine from a valid snapshot, and no caller sees an incomplete state."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator

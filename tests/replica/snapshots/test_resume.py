@@ -1,7 +1,5 @@
 """A machine with its own durable state is resumed, rebuilt or refused at the start."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

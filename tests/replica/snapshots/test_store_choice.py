@@ -1,7 +1,5 @@
 """Snapshots must last as long as the log that they replace."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A node takes snapshots, prunes its log only behind them, and deletes the files that it does not need."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A member that needs pruned entries catches up with a snapshot from a peer."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Groups whose `Machine` holds values that no command could carry."""
 
-from __future__ import annotations
-
 from collections import deque
 from fractions import Fraction
 from typing import Any

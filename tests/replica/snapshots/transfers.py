@@ -1,7 +1,5 @@
 """Members with large snapshots, whose transfers a test can watch and disturb."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """An online backup either holds every acknowledged command or fails."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

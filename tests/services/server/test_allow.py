@@ -1,7 +1,5 @@
 """A credential that is limited to named commands and queries, and the caller of a query."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

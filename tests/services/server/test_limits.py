@@ -1,7 +1,5 @@
 """A member's defences against clients that flood, stall or send garbage."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Voters to inspect, a machine that breaks them, and their reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

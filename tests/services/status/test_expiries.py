@@ -1,7 +1,5 @@
 """What the status says of the members' tickets, before and after their end."""
 
-from __future__ import annotations
-
 import time
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The warnings of a node whose memory or disk is running out."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

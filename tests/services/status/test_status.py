@@ -1,7 +1,5 @@
 """`Group.inspect`: members' progress, problems, counters and the timeline."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """The problems of a group's voters as a whole: two cannot reach each other, or some were dropped."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

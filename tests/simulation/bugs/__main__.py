@@ -1,7 +1,5 @@
 """List the planted bugs, and what detects each: `python -m tests.simulation.bugs`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Bugs in the bootstrap of nodes that set no `bootstrap_expect`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from mosaik.consensus.membership import bootstrap

@@ -1,7 +1,5 @@
 """A planted bug that the simulator must detect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Bugs in the consensus core. Some reuse the mutants of `tests/consensus`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

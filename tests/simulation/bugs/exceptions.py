@@ -1,7 +1,5 @@
 """Bugs in the handling of commands that raise an exception."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Bugs in the handling of a backlog. They need a flood, and a change of leader during it."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.replica.requests.lanes import Lanes

@@ -1,7 +1,5 @@
 """Bugs in the expiry of idempotency keys, and in their repeats."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Bugs in read leases. `tests.consensus.mutants.lease` has subtler ones, which need only the core."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

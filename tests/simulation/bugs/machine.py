@@ -1,7 +1,5 @@
 """Bugs in how the leader runs a `Machine`, and in how replicas apply its effects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Bugs between the consensus core and its callers: log I/O, proposals, reads, sessions and apply."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count

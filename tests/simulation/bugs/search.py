@@ -4,8 +4,6 @@ A change to the runtime can change what every seed does. The search then takes l
 succeeds. A test run with ``MOSAIK_RECORD_SEEDS=1`` records the seeds again.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import random

@@ -1,7 +1,5 @@
 """Bugs in taking, storing, transferring and restoring snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator

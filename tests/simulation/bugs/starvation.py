@@ -1,7 +1,5 @@
 """Bugs that let new work starve the recovery of a member. An idle group recovers in spite of each."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

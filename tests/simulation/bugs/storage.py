@@ -1,7 +1,5 @@
 """Bugs in the storage layer and its crash recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

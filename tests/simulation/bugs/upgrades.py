@@ -1,7 +1,5 @@
 """Bugs in rolling upgrades of the state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Bugs in witness reads. Each lets a deposed leader give a worker a stale answer."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """Bugs in the placement of votes, and in the removal of learners."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.consensus.membership import reconfigure, zones

@@ -9,8 +9,6 @@ consensus core in the test suite uses them too.
 - `ledger` records the run, `node` exposes one node, and `store` is the reference model of a disk.
 """
 
-from __future__ import annotations
-
 from tests.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
 from tests.simulation.checks.node import MonitoredNode
 from tests.simulation.checks.store import PlainStore

@@ -11,8 +11,6 @@ therefore ask the holder, even a paused one, at the two moments that matter: whe
 and when another client acquires the lock.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Checks of what replicas and callers have made of idempotency keys, against a model of the log."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Replicas cannot see the ledger. It only grows: whatever was once persisted, sent
 recorded, regardless of later crashes.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The safety properties of bootstrap, incarnations and the merging of clusters."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from typing import Any
 

@@ -3,8 +3,6 @@
 The checks are incremental. Comparing complete logs after every step would be too slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

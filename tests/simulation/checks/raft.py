@@ -4,8 +4,6 @@ Each function checks one property at the earliest moment at which it can be viol
 `Violation` if it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

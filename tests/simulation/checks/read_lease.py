@@ -4,8 +4,6 @@ The passing of time only ends a lease. So it is enough to check a replica after 
 replicas after each commit. That includes the paused ones, which may resume with a query at any time.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.simulation.checks.ledger import Ledger

@@ -5,8 +5,6 @@ it, until a command has used it or a sender relies on it. The model derives that
 from what the senders ask and are told, and never reads the marks.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from mosaik.primitives.entry import Entry

@@ -1,7 +1,5 @@
 """A reference implementation of idempotency keys: a list of first uses, without pages, index or expiry."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from math import ceil
 from typing import Final, NamedTuple

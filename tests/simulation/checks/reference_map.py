@@ -1,7 +1,5 @@
 """A reference implementation of command application, independent of the production applier."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -9,8 +9,6 @@ The model also follows the specs. From them and the leader's `Release` it decide
 refused, and what a value is that no command has stored.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from enum import StrEnum
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ If that command fails, no other receipt may take its place. A task that runs out
 `NO_RECEIPT` through its ``on_failure``, and if that fails, the same holds.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.primitives.position import Cursor

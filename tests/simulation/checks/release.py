@@ -3,8 +3,6 @@
 The checks read a spec's items themselves, without the comparison under test.
 """
 
-from __future__ import annotations
-
 from enum import Flag, auto
 from functools import lru_cache
 from typing import Final, NamedTuple

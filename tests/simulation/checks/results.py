@@ -1,7 +1,5 @@
 """Checks of the results that clients received against the committed log."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import pairwise, zip_longest

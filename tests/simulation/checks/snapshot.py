@@ -1,7 +1,5 @@
 """The safety properties of snapshots and log compaction (thesis §5.1)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.primitives.entry import EntryKind

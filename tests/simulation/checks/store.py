@@ -1,7 +1,5 @@
 """The reference model of a log on disk: a plain list that enforces the storage contract."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.consensus import RecoveredState

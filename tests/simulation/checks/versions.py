@@ -4,8 +4,6 @@ Version 2 adds `Map.Exchange` and version 3 adds `Map.Remove`. The checks read t
 themselves, without the code under test.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import reduce
 from typing import Any, Final

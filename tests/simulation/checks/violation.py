@@ -1,7 +1,5 @@
 """The properties that a simulation checks, and the exception that reports a violation."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 __all__ = ["Property", "Violation"]

@@ -1,7 +1,5 @@
 """A fast simulator that runs the bare consensus core on simulated networks, clocks and disks."""
 
-from __future__ import annotations
-
 from tests.simulation.checks.violation import Property, Violation
 from tests.simulation.core.scenario import NodePlan, Scenario
 from tests.simulation.core.simulation import Simulation

@@ -1,7 +1,5 @@
 """Run seeds of the consensus simulator: `python -m tests.simulation.core`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -3,8 +3,6 @@
 The record is made from the inputs of each step. It shares nothing with the core's own bookkeeping.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

@@ -1,7 +1,5 @@
 """Random faults and client requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Final

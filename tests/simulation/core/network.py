@@ -1,7 +1,5 @@
 """A network that drops, delays, duplicates and reorders messages, and can be partitioned."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """One simulated node: a consensus core and its disk."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Sequence

@@ -17,8 +17,6 @@ has stopped (`stops.must_stop`). The run counts the reason.
 - So many nodes have left or stopped that the rest are not allowed to bootstrap.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The store that `mosaik log restore --new-cluster` makes of a backup."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.admin.restore import force_new_cluster

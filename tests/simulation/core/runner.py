@@ -1,7 +1,5 @@
 """Run seeds of the consensus simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, TextIO
 

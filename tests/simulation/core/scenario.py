@@ -1,7 +1,5 @@
 """The parameters of a run: nodes, workload, faults and duration."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

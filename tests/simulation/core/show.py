@@ -1,7 +1,5 @@
 """Compact text for messages, writes and results, used in traces and transcripts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -11,8 +11,6 @@ their results.
 time is up, all faults end and the group must recover within a bounded virtual time (`recovery`).
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Sequence

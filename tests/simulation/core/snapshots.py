@@ -3,8 +3,6 @@
 A simulated snapshot has no bytes. Its last entry's chained checksum stands for the state machine.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 

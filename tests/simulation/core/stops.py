@@ -4,8 +4,6 @@ A stop and a standstill are judged by what is really committed and stored, and n
 believes. A replica must stop only if it has been told the reason, or can ask a running node for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from mosaik.errors import ClusterLost, StoragePoisoned

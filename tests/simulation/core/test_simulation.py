@@ -1,7 +1,5 @@
 """The correct core passes the consensus simulator, and the simulator detects liveness bugs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each process numbers its requests from 1, as the real driver does. A result that
 earlier process must therefore not be mistaken for one of the current process.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from mosaik.consensus import (

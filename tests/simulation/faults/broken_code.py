@@ -5,8 +5,6 @@ Nodes sometimes restart with fixed code, or with the broken code again. When a n
 `ApplyError`, the operator does what the message says and deploys a fix.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

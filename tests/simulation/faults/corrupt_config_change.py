@@ -14,8 +14,6 @@ The victim and the other half now form a majority of the old configuration. If t
 that configuration, they would elect a leader that lacks a committed entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Corruption of the log segments on the disk of a stopped node, and of snapshot files."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Random fault injection. Faults that destroy data stay within the `FaultBudget`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final

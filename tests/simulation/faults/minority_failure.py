@@ -5,8 +5,6 @@ with no other faults. Its deadline is short, so that the group cannot pass by re
 voters or by waiting for some long timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """A simulated human operator, who restarts or resets failed nodes and requests membership changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

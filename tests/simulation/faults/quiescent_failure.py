@@ -1,7 +1,5 @@
 """A liveness check: the leader of a quiescent group fails, and no request wakes the group."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

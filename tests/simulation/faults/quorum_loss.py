@@ -1,7 +1,5 @@
 """A fault that exceeds the budget. The group must stop serving and never return a wrong result."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.primitives.membership import Replica

@@ -7,8 +7,6 @@ The releases of a `Map` are its versions. Those of a `Machine` are drawn: each m
 additions, remove some of them again and edit the defaults. One may overtake another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -6,8 +6,6 @@ with the ranges of the other disks in between, which forces each replica to fetc
 are corrupt too. Random faults never cause this, because they leave a majority of the disks intact.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final
 

@@ -4,8 +4,6 @@ When the partitions heal, all clusters but one must be abandoned. With `Scenario
 cluster must never be bootstrapped, although one node loses its volume meanwhile.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

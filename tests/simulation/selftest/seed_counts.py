@@ -1,7 +1,5 @@
 """How many seeds of each kind the correct code is run with."""
 
-from __future__ import annotations
-
 COORDINATION_SEEDS = 4
 MACHINE_SEEDS = 3
 PARTS, SEEDS = 2, 50

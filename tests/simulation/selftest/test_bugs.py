@@ -1,7 +1,5 @@
 """The simulator detects each planted bug."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

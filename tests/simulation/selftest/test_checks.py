@@ -1,7 +1,5 @@
 """The checks do not blame a correct replica."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

@@ -1,7 +1,5 @@
 """``make simulate``: single and multiple seeds, shrinking, replay and interruption."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

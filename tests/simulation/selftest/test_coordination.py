@@ -1,7 +1,5 @@
 """Scenarios with real clients: the correct code passes them, and they are deterministic."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

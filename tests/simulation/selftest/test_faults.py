@@ -1,7 +1,5 @@
 """Faults take effect as described, and stay within what a correct group can survive."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import cast

@@ -1,7 +1,5 @@
 """Scenarios with floods: the correct code passes them, and they really overload the group."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Scenarios with read leases: the correct code passes them, and members really read under a lease."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The recovery phase detects a group that does not recover."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Scenarios with a `Machine`: the correct code passes them, and they are deterministic."""
 
-from __future__ import annotations
-
 import gc
 import json
 import shlex

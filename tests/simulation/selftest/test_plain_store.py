@@ -1,7 +1,5 @@
 """The reference model of a disk enforces the storage contract. Otherwise a broken core would pass."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

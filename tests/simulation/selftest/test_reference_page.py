@@ -1,7 +1,5 @@
 """The simulator's reference page matches the code."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Running one seed: determinism, error reporting, the replay command and shrinking."""
 
-from __future__ import annotations
-
 import io
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Batches of seeds: the correct code passes them, and low coverage fails them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

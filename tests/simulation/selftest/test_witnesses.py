@@ -1,7 +1,5 @@
 """Scenarios with witnesses: the correct code passes them, and the workers' evidence is really used."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """The clients produce a well-formed history that could reveal bugs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulated event loop, network and disk."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -1,7 +1,5 @@
 """Support for checking that the client history of a run could have revealed a bug."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TextIO
 

@@ -5,8 +5,6 @@ so an isolated leader keeps running commands that never commit. Each process use
 whether or not that is in force. The client has either no addition or every one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -5,8 +5,6 @@ flight at a time: a query, a command or a batch of commands. If the node crashes
 response and the operation stays open in the history.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ protocol. Its messages must arrive complete and in order, and the simulated grou
 it. With a second group on its nodes, the simulated group also becomes quiescent whenever it is idle.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable

@@ -10,8 +10,6 @@ Each client process runs all of these at once, through the public handles:
 - A watch, which is sometimes slow, and sometimes replaced by a new one that resumes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, suppress

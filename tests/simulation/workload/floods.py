@@ -12,8 +12,6 @@ was told with the indices at which the reference model has applied those numbers
 the history, because the search for a linearization cannot cope with hundreds of concurrent calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine

@@ -5,8 +5,6 @@ operator changes the period and begins purges. The faults add restarts, replays 
 All random choices come from `RunContext.key_rng`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from itertools import count

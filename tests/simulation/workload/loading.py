@@ -4,8 +4,6 @@
 up, and rises to each commit that a loaded member has known for `_SECONDS` while its disk was healthy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Tracking of calls that have no timeout. Each must complete once the group has recovered."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The gaps between the bursts let leases end, and the group become quiescent. A qu
 process, which then runs it before it learns what has happened since.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

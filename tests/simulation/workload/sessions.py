@@ -8,8 +8,6 @@ A short period, a jump of the log time or a new cluster may end a key. Each repe
 spare operation in the history, which is discarded unless that has happened.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from functools import partial

@@ -5,8 +5,6 @@ queries, some of which overlap. It outlives a crash of the member, and for a whi
 another host. No partition affects it, so it reaches a leader that has been deposed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any, Final

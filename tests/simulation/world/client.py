@@ -1,7 +1,5 @@
 """A simulated process that runs a `mosaik.Client` and holds no replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 

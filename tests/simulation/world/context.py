@@ -1,7 +1,5 @@
 """The state that all parts of one run share."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Let commands cost time, observe the senders' windows, and scale limits down to a small flood."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from typing import Any, Final
 

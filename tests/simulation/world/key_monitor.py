@@ -1,7 +1,5 @@
 """Observe how every replica admits commands with keys, and scale the pages down to a small workload."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.errors import IdempotencyConflict

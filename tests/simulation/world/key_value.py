@@ -1,7 +1,5 @@
 """The state machine of a simulated node in a scenario with `Scenario.coordination`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -13,8 +13,6 @@ visible effect: the loop accepts no more callbacks, and the process has already 
 its links and its disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from asyncio.events import _get_running_loop, _set_running_loop
 from collections.abc import Callable, Coroutine, Generator

@@ -6,8 +6,6 @@ the exception. Raft must tolerate loss, duplication and reordering, so these are
 rates in `NetworkQuality`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

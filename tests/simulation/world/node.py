@@ -1,7 +1,5 @@
 """A simulated node: a disk, and a process that runs the production code."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Virtual time: a single queue of all future events."""
 
-from __future__ import annotations
-
 import heapq
 from asyncio.events import AbstractEventLoop, _get_running_loop, _set_running_loop
 from collections import deque

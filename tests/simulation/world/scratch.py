@@ -1,7 +1,5 @@
 """Temporary directories for the real files of a run, on a RAM disk if there is one."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

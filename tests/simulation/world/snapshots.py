@@ -1,7 +1,5 @@
 """The snapshot files on a simulated disk, and the store through which a process accesses them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable
 from typing import Final

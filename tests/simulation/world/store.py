@@ -1,7 +1,5 @@
 """The production store on a simulated disk, checked against a reference model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The directory in which a simulated host's member publishes its term for the workers."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import Final

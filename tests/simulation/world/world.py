@@ -1,7 +1,5 @@
 """The set of simulated nodes, and the monitor that is attached to their consensus cores."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Generator, Mapping, Sequence

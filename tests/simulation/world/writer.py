@@ -1,7 +1,5 @@
 """A store's writer without a thread. Its commits take virtual time."""
 
-from __future__ import annotations
-
 from functools import partial
 from queue import Empty
 from typing import Final

@@ -1,7 +1,5 @@
 """`CallHealth`: when a method is reported, and when no longer."""
 
-from __future__ import annotations
-
 from mosaik.state_machine.protocol.call_health import (
     MAX_REPORTS,
     REPORT_SECONDS,

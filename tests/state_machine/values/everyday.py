@@ -4,8 +4,6 @@
 # pyright: reportUnknownArgumentType=false, reportUnknownLambdaType=false
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from dataclasses import InitVar, dataclass, field, is_dataclass
 from datetime import datetime, time

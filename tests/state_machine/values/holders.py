@@ -1,7 +1,5 @@
 """Machines that hold one value of a given type."""
 
-from __future__ import annotations
-
 import types
 from typing import Any
 

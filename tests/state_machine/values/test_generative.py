@@ -1,7 +1,5 @@
 """The generative test of declared state."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

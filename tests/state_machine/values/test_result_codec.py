@@ -1,7 +1,5 @@
 """The shortcuts of `ResultCodec` for plain values, flat structs and typed results."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

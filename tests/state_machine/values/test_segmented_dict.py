@@ -1,7 +1,5 @@
 """`SegmentedDict` against a plain dict, with segments of four keys."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from unittest.mock import patch

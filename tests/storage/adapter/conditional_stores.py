@@ -1,7 +1,5 @@
 """Conditional stores without a lock, correct and not. A SQLite file stands in for their server."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The built-in store classes, and a log to fill them with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

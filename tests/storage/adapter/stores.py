@@ -1,7 +1,5 @@
 """Stores as applications write them, for the tests of `Storage`."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterable, Iterator

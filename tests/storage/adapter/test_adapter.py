@@ -1,7 +1,5 @@
 """An application's `Storage` under the adapter: mistakes, faults, sharing, URLs and the conformance kit."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`Batch.commands`: what a store sees of the commands that it is asked to write."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """A store that declares ``conditional``: its batches, fencing, and writes with an unknown outcome."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterable
 from contextlib import closing

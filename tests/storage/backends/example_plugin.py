@@ -1,7 +1,5 @@
 """Install the example backend in ``examples/mosaik-storage-file`` as a third-party package."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

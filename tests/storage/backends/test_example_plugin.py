@@ -1,7 +1,5 @@
 """The example backend, installed as a separate distribution, passes every conformance rule."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

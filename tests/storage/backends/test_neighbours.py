@@ -1,7 +1,5 @@
 """The engines beside other programs, and inside an application that touches their files."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 These tests target the write-ahead log specifically. The conformance kit corrupts arbitrary files.
 """
 
-from __future__ import annotations
-
 import errno
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A deleted group leaves no record. Its deletion raises no false alarm, and switches off no check."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A node never starts an empty log by accident, and every printed remedy works."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ It reports each step as an unbuffered line on standard output, so an acknowledge
 has read has really happened. Its entries are deterministic, so the test can recompute them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Helpers that restart a single node and run the commands that its errors print."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

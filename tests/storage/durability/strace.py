@@ -1,7 +1,5 @@
 """Helpers that trace a child's system calls with strace, and inject errors or delays into them."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests with a real full disk, which must refuse writes and lose nothing, and an unwritable directory."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Generator, Sequence

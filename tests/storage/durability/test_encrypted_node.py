@@ -1,7 +1,5 @@
 """Encryption at rest on whole nodes: what a thief finds, and what still works."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -3,8 +3,6 @@
 The conformance kit tests what another process finds in that situation.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory

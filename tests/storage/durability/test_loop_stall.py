@@ -1,7 +1,5 @@
 """Tests that a slow sync blocks only the writer thread, and not the event loop."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

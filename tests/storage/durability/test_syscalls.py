@@ -1,7 +1,5 @@
 """Tests of the system calls that a commit makes before it is acknowledged."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """A short log on a simulated disk, whose entries a test can corrupt."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

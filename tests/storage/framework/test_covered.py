@@ -1,7 +1,5 @@
 """Tests of a log with a snapshot: corrupt entries that it covers, its installation, and validation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import product
 from pathlib import Path

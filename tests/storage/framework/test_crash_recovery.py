@@ -1,7 +1,5 @@
 """Tests of opening a log that is corrupt or incomplete, up to the watermark and beyond it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An encrypted store: wrong keys, tampering, corruption and a change of key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from itertools import count

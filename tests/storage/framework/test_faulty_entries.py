@@ -1,7 +1,5 @@
 """Tests of a log with an entry marked faulty. The later entries are kept until they are overwritten."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Tests that a forked child cannot harm the open stores of its parent."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

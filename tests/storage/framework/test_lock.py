@@ -1,7 +1,5 @@
 """Tests of the store's lock, which admits one process and is not inherited by forked children."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

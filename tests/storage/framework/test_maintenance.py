@@ -1,7 +1,5 @@
 """Tests of what offline tools do: open an existing store, inspect its logs, and reset them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the checks on a store's owner and on its logs' identities."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the groups of one process share a store."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

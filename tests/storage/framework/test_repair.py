@@ -1,7 +1,5 @@
 """Tests of repair: a corrupt acknowledged entry is either repaired or marked faulty."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that truncation, pruning, corruption reports and repair are exact inside runs."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Tests that the last index of a corrupt segment is never underestimated, which would lose entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.primitives.entry import HEADER_SIZE, Corruption

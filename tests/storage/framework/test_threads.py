@@ -1,7 +1,5 @@
 """Tests that a read from another thread waits for a commit, and then sees the whole batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from threading import Thread

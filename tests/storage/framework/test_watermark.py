@@ -1,7 +1,5 @@
 """Tests of the watermark: its file survives torn writes, and a mark is never too high."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

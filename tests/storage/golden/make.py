@@ -4,8 +4,6 @@ Every later version must open them and read the same contents, which ``expected.
 store of a database server is recorded as the statements that create its tables and rows.
 """
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A real S3 server for tests: `rclone serve s3` on loopback."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

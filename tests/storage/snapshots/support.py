@@ -1,7 +1,5 @@
 """Snapshots for tests, including files with valid checksums and invalid contents."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """The snapshot archive."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncGenerator
 from pathlib import Path

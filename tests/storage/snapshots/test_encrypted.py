@@ -1,7 +1,5 @@
 """`EncryptedSnapshotStore`: offsets, tampering and a change of key."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path

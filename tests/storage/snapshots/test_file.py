@@ -1,7 +1,5 @@
 """The snapshot store in a local directory."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

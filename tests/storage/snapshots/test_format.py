@@ -1,7 +1,5 @@
 """The snapshot file format."""
 
-from __future__ import annotations
-
 import random
 import struct
 from compression import zstd

@@ -1,7 +1,5 @@
 """The snapshot store in memory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store

@@ -1,7 +1,5 @@
 """Choosing a snapshot store by its URL."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The S3 snapshot store, against a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

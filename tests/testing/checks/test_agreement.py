@@ -1,7 +1,5 @@
 """The comparison of the replicas' states, and its report."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

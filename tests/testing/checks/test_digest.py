@@ -1,7 +1,5 @@
 """State digests are equal for equal values in every process, and report opaque objects."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """`assert_nothing_lost` passes on complete logs and names what is missing otherwise."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

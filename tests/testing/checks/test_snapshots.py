@@ -1,7 +1,5 @@
 """`assert_snapshot_equivalent` finds each planted bug, and names its cause."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The `switched+` wrapper around real stores, and groups whose disks fail."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import subprocess

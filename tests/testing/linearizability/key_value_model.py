@@ -1,7 +1,5 @@
 """The sequential specification of one key of the `KeyValue` machine."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any, cast
 

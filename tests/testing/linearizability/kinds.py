@@ -1,7 +1,5 @@
 """Classification of the operations in a history of a `Map`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.machines import Map

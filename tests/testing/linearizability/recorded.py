@@ -1,7 +1,5 @@
 """Parsers for the recorded histories in the test data of Porcupine, a checker written in Go."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A `Model` of a register, for the checker's own tests and for histories that other systems recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """A self-test of the checker on a real history of a `Map`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from mosaik.testing.linearizability import (

@@ -1,7 +1,5 @@
 """The checker on hand-written histories, and on random ones against a brute-force oracle."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The checker agrees with Porcupine on its recorded histories."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

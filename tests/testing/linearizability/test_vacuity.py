@@ -1,7 +1,5 @@
 """The detection of vacuous histories, and the injection of a stale read."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from typing import Any

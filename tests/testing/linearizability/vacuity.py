@@ -1,7 +1,5 @@
 """Checks that a history could have revealed a bug. One without concurrency or failover proves little."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The report of a failed `check_machine`, and the code in it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

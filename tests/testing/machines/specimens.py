@@ -1,7 +1,5 @@
 """A correct job queue, and variants of it with one bug or one harmless liberty each."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """`check_machine` finds each kind of bug, reports code that reproduces it, and passes correct machines."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta

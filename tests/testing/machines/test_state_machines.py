@@ -1,7 +1,5 @@
 """`check_machine` finds each planted bug of a `StateMachine`, and passes correct ones."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Instrumented clusters: partitions, disk faults and replica comparison with real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """A test cluster takes its machine as a class or a function, and says so if it has the wrong one."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from pathlib import Path

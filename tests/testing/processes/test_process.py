@@ -1,7 +1,5 @@
 """`Process`: every wait either returns the event or fails with a reason."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

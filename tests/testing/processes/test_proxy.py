@@ -1,7 +1,5 @@
 """The proxy holds traffic back silently while a link is cut, and delivers it afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

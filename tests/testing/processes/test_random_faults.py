@@ -1,7 +1,5 @@
 """`Cluster.faults` and `Cluster.assert_consistent`, with real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`Cluster.assert_consistent` finds a wrong `restore`, and passes correct machines."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Clusters whose nodes run different versions, and requests that hold models and unions."""
 
-from __future__ import annotations
-
 from dataclasses import make_dataclass
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ A container of a PostgreSQL image runs this machine's server. Unless its port is
 one at each start. Other containers run nothing.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -4,8 +4,6 @@ The framework enforces most of them before it calls an engine. The rest concern 
 backend. The kit leaves them out, because they say nothing about another backend.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """The conformance rules that must catch each mutant backend."""
 
-from __future__ import annotations
-
 #: For each mutant, the rule that must fail and a part of its message. Matching the message ensures
 #: that the mutant fails for the intended reason.
 CAUGHT_BY = {

@@ -1,7 +1,5 @@
 """Runs one conformance rule, or skips it if this machine cannot."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.testing.storage import BackendUnderTest, RuleResult, rules, run_rule

@@ -1,7 +1,5 @@
 """Exhaustive versions of the kit's power, model and corruption rules, split into soak rounds."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping

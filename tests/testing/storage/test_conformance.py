@@ -1,7 +1,5 @@
 """The built-in backends pass the conformance kit."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 import pytest

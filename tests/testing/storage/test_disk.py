@@ -1,7 +1,5 @@
 """The disk model: which states a power failure can and cannot leave."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

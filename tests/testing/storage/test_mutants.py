@@ -1,7 +1,5 @@
 """The kit catches each mutant backend with the intended rule, and passes correct backends."""
 
-from __future__ import annotations
-
 import os
 import sys
 from functools import cache

@@ -1,7 +1,5 @@
 """Each planted framework bug fails the intended rule with the expected message."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.testing.storage import (

@@ -1,7 +1,5 @@
 """The report card's verdicts, given rule outcomes and the backend's claims."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Tests that need strace are skipped without it, and fail if `MOSAIK_REQUIRE` lists it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The kit checks a store together with its server, which runs from a command."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Each conformance rule for snapshot stores fails on a store with the matching bug."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The kit fails each subtly unsafe store with the intended rule, and says what was missing."""
 
-from __future__ import annotations
-
 import os
 import re
 from functools import cache

@@ -1,7 +1,5 @@
 """The kit's worker processes, system call injection, and workload."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The conformance rule that must catch each unsafe store."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from tests.testing.storage import unsafe_stores as stores

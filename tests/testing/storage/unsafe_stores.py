@@ -4,8 +4,6 @@
 when it opens. Most faults stay hidden until an entry, a batch or the store crosses some size.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import pickle

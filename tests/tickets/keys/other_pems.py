@@ -1,7 +1,5 @@
 """Keys in PEM format whose algorithms tickets do not support."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Ticket keys: formats, rejection of invalid input, and protection of secrets."""
 
-from __future__ import annotations
-
 import copy
 import json
 import pickle

@@ -1,7 +1,5 @@
 """Key rotation with `Jwt.key_set`, which leaves the group id unchanged."""
 
-from __future__ import annotations
-
 import copy
 import logging
 import pickle

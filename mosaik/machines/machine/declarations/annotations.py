@@ -1,7 +1,5 @@
 """Evaluate and check the annotations in the body of a `Machine`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from inspect import currentframe

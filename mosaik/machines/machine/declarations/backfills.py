@@ -4,8 +4,6 @@ A backfill's call is encoded like a command's, is part of the same schema, and i
 backfill comes into force as an addition, and a running one survives changes of the code as any timer does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 

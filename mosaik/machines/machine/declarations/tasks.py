@@ -5,8 +5,6 @@ a new task or argument comes into force as an addition, and enqueued calls survi
 timers do.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import sys

@@ -1,7 +1,5 @@
 """`TaskRun`, the first argument of a task."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime

@@ -30,8 +30,6 @@ then reports a checksum error and never opens the store again, although the batc
 RocksDB's refusal stands.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ An application's SQLAlchemy event listener on the class ``Engine`` or ``Pool`` r
 including mosaik's own.
 """
 
-from __future__ import annotations
-
 import os
 from itertools import pairwise
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ PyMySQL can read one too. But it ignores a missing file, refuses a repeated opti
 Latin-1, and lets the file's socket override the host.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 from pathlib import Path

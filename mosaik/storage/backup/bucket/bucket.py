@@ -4,8 +4,6 @@ A *chain* is the objects of one cluster under one encryption key. Every method s
 encrypts and verifies off the event loop.
 """
 
-from __future__ import annotations
-
 import builtins
 from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Sequence

@@ -23,8 +23,6 @@ A corrupt length hides where the next payload begins. The payloads are therefore
 ends of the run: forwards from the first, and backwards from the run's last byte.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from itertools import product

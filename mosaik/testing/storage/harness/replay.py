@@ -6,8 +6,6 @@ disk's contents are unknown. That case, and any other call that the model cannot
 `NotVerifiable`, so that no verdict is based on an incomplete trace.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 A worker process writes a fixed workload of numbered commits, which are called steps, and is killed.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Sequence

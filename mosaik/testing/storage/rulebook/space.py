@@ -1,7 +1,5 @@
 """SPACE rules: pruning keeps a store small and fast, and is the way out of a full store."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Generator

@@ -4,8 +4,6 @@ The commands that a worker accepts are the `do_` methods of
 `mosaik.testing.storage.worker.server.WorkerLoop`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

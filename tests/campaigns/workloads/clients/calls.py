@@ -5,8 +5,6 @@ clock stops too, as in a virtual machine. Only the confirmation of each strong q
 read. A test removes that confirmation and sees the stale read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, suppress

@@ -11,8 +11,6 @@ clock jumps back after one TTL, because members whose clocks stay further apart 
 `max_time_drift` may be unable to reconnect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

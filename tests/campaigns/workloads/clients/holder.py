@@ -10,8 +10,6 @@ Its events carry times of the monotonic clock, which all processes of a machine 
 SIGHUP makes it release the lock and queue again. SIGUSR1 and SIGUSR2 move its wall clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The `KeyValue` machines of the checks in `calls`, `fencing` and `watchers`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

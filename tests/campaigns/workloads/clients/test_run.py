@@ -1,7 +1,5 @@
 """Clients and lock holders keep their guarantees while real processes are killed, paused and cut off."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

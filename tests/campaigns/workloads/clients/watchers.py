@@ -7,8 +7,6 @@ The watches are of keys and of prefixes, through `Client` and through etcd's pro
 reading around each kill.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Sequence

@@ -1,7 +1,5 @@
 """The ledger's continuous backup, and the state that it holds."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -8,8 +8,6 @@ A `Client` waits longer than any fault lasts, so an error from one fails the run
 that a purge has dropped before it arrived.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter, defaultdict

@@ -3,8 +3,6 @@
 The n-th entry and its key are derived from n. So the model of the rows is a range of numbers.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """The state machines of the members' two groups."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """A purge of the ledger, and the search of the members' files and the backup for what it must erase."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

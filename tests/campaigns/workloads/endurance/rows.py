@@ -3,8 +3,6 @@
 Accounts with an even key stay, so each backfill must visit them once. Those with an odd key come and go.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections.abc import Iterable

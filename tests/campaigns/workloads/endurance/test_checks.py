@@ -1,7 +1,5 @@
 """The checks of the endurance run fail when they should."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

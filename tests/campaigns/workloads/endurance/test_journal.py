@@ -1,7 +1,5 @@
 """The checks of idempotency keys and of expiry fail when they should."""
 
-from __future__ import annotations
-
 from collections import Counter
 from types import SimpleNamespace
 from typing import Any

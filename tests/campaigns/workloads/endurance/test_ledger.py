@@ -1,7 +1,5 @@
 """The checks of the ledger's rows, backfills, process tasks and purges fail when they should."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

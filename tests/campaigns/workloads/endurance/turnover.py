@@ -6,8 +6,6 @@ and a unique one by a random id. Old entries expire by `Table.delete_range` and 
 query reads each entry once.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -8,8 +8,6 @@ that have other code.
 A backfill and a process task begin just before each fault, and in some rounds a purge does too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Three releases of a bank. They have one version and one schema, but compute different balances."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import Literal, NamedTuple

@@ -4,8 +4,6 @@ Receipts name their log index, release and random values. In that order, each mu
 successful one of its account. A run that is lost, repeated or not rolled back breaks this chain.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """A short run with mixed code passes, and its model refuses each kind of wrong answer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

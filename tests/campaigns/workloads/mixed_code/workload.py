@@ -4,8 +4,6 @@ Every call is repeated until it has an answer, so the model has no unknown outco
 group: a killed member is only started again, and one that exits on its own fails the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """What a replica does if its reopened store lacks an entry that the process has applied."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

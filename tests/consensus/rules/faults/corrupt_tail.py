@@ -1,7 +1,5 @@
 """What a replica with a suspect tail may do, and what its store remembers about that tail."""
 
-from __future__ import annotations
-
 from mosaik.consensus import EventKind
 from mosaik.consensus.faults import corrupt_tail, volatile
 from mosaik.consensus.messages import RequestVote

@@ -1,7 +1,5 @@
 """Restarts: which replica a message is for, what is persisted, and when a voter's state is lost."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

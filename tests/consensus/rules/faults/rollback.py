@@ -1,7 +1,5 @@
 """Stores that were rolled back, and what their peers remember about them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import structs

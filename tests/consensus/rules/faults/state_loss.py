@@ -1,7 +1,5 @@
 """How a survivor of voters in memory suspects, declares and withdraws the loss of its cluster."""
 
-from __future__ import annotations
-
 from mosaik.consensus import EventKind, Received
 from mosaik.consensus.faults import volatile
 from mosaik.consensus.messages import AppendEntries, Envelope, Target

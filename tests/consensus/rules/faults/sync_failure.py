@@ -1,7 +1,5 @@
 """What replicas may commit if their stores are untrusted after a failed sync."""
 
-from __future__ import annotations
-
 from mosaik.consensus import LAST_VOTER
 from mosaik.consensus.faults import sync_failure
 from mosaik.consensus.membership import leave, reconfigure

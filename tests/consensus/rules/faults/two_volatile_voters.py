@@ -1,7 +1,5 @@
 """Two volatile voters, one of which loses its state: what the other one can know."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from mosaik.consensus.faults import volatile

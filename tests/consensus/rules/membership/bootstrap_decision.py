@@ -1,7 +1,5 @@
 """When a bootstrap proposal succeeds, and when it is abandoned."""
 
-from __future__ import annotations
-
 from mosaik.consensus.membership import (
     bootstrap,
     incarnation,

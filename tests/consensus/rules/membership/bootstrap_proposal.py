@@ -1,7 +1,5 @@
 """What makes a bootstrap proposal valid, and which replicas make and accept one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """When replicas with different settings bootstrap, which of them leads, and which settings apply."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """When a replica proposes a cluster, repeats its proposal and gives it up."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from msgspec import structs

@@ -1,7 +1,5 @@
 """Durable and volatile groups: which replicas bootstrap them, and which vote in them."""
 
-from __future__ import annotations
-
 from mosaik.consensus.effects import LAST_VOTER
 from mosaik.consensus.faults import volatile
 from mosaik.consensus.membership import (

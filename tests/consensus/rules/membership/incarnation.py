@@ -1,7 +1,5 @@
 """Replicas that erase their state: how their peers treat them, and what their callers are told."""
 
-from __future__ import annotations
-
 import pytest
 
 from mosaik.consensus import EventKind, Fetched, Received, RecordFence, step

@@ -1,7 +1,5 @@
 """Which cluster an uninitialized replica joins, and until when it may give up."""
 
-from __future__ import annotations
-
 from mosaik.consensus import Received
 from mosaik.consensus.membership import (
     join,

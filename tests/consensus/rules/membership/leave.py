@@ -1,7 +1,5 @@
 """How a replica leaves permanently without ending the cluster by accident."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from mosaik.consensus import LAST_VOTER, step

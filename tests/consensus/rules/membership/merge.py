@@ -1,7 +1,5 @@
 """Two clusters meet: what is trusted, which one is abandoned, and what may follow ABANDON."""
 
-from __future__ import annotations
-
 import msgspec
 
 from mosaik.consensus.membership import (

@@ -1,7 +1,5 @@
 """When and how the configuration may change (thesis §4.1 with its 2015 correction, §4.4)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """When a cluster that was restored from a backup ends its wait for members."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from msgspec import structs

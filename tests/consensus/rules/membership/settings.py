@@ -1,7 +1,5 @@
 """Rules for changes of the settings. The scenarios run in the simulator, because they are about timers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from mosaik.consensus import ChangeSettings, Consensus, View

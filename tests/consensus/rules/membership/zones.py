@@ -1,7 +1,5 @@
 """The placement of votes in zones. Nodes are given as one letter for the zone of each."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from mosaik.consensus.membership import reconfigure, zones

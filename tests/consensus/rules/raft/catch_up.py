@@ -1,7 +1,5 @@
 """A member recovers while the group is under full load, and all disks are equally fast."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from mosaik.consensus import Fetch, Fetched

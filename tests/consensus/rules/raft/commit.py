@@ -1,7 +1,5 @@
 """Which acknowledgements count, and what must be durable before a message is sent."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from mosaik.consensus import step

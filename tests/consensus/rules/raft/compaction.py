@@ -1,7 +1,5 @@
 """When a replica records a snapshot of its own and prunes its log, and how a pruned log is used (§5.1)."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from mosaik.consensus import Compact, Fetched, Persist, SnapshotReceived

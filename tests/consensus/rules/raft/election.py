@@ -1,7 +1,5 @@
 """Elections: which replicas campaign, and which candidates get a vote (thesis §3.4, §3.10, §4.2)."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from mosaik.consensus import EventKind, SnapshotReceived, step

@@ -1,7 +1,5 @@
 """What a follower accepts, acknowledges and commits (thesis §3.5, §3.6)."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from mosaik.consensus import Received, Resumed

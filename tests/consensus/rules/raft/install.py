@@ -1,7 +1,5 @@
 """How a leader offers a snapshot, and how a replica installs one (thesis §5.1)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import structs

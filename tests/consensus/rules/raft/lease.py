@@ -1,7 +1,5 @@
 """While a replica holds a read lease, nothing above its read index is committed."""
 
-from __future__ import annotations
-
 from mosaik.consensus import ChangeSettings
 from mosaik.consensus.messages import AppendEntriesReply, ReadIndexReply
 from mosaik.consensus.raft import leader, lease, read_index

@@ -1,7 +1,5 @@
 """A control entry is in effect from when it is appended until it is truncated (thesis §4.1)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from mosaik.consensus import SnapshotReceived, advance_metadata, starts_cluster

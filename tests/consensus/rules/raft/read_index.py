@@ -1,7 +1,5 @@
 """What must be known before a linearizable read is served (thesis §6.4)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from mosaik.consensus import step

@@ -1,7 +1,5 @@
 """What a leader does with a caller's commands, and when it announces their commit."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from mosaik.consensus import Refused, Submit

@@ -1,7 +1,5 @@
 """How a leader chooses a transfer target, and what happens if the target does not take over."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from mosaik.consensus import EventKind, PeerLag, step

@@ -1,7 +1,5 @@
 """When a replica testifies, and when the leader takes a testimony instead of a round."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from mosaik.consensus import Consensus

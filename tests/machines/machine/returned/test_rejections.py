@@ -1,7 +1,5 @@
 """`Rejected` on its way from a state machine to the caller."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

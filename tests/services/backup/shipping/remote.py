@@ -1,7 +1,5 @@
 """A bucket in memory, to which each member has a link that can fail or hang."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, Callable
 from typing import Any, Final, Unpack

@@ -1,7 +1,5 @@
 """`examine_storage` checks a closed LMDB store without LMDB, which corrupt pages could crash."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from pathlib import Path
 

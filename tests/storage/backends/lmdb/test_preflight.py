@@ -1,7 +1,5 @@
 """Corrupt LMDB metadata is refused before LMDB can write, so a refused open changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """After a failed sync, the kernel may call either meta page clean. So an open store writes both again."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

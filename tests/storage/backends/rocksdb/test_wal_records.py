@@ -1,7 +1,5 @@
 """Corruption in RocksDB's own files must not hang an open, crash it, or lose data silently."""
 
-from __future__ import annotations
-
 import shutil
 import struct
 import subprocess

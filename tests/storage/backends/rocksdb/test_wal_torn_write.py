@@ -1,7 +1,5 @@
 """A RocksDB store opens after a power failure tore its last write, but not after real corruption."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

@@ -1,7 +1,5 @@
 """What an application and its administrator do to a database that they share with mosaik."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A node whose store on a database server can be saved and rolled back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

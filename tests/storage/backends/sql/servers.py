@@ -3,8 +3,6 @@
 A server that merely listens on the default port may be in real use, so the tests never touch it.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import random

@@ -1,7 +1,5 @@
 """Finds and ends the database session of an open store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store

@@ -1,7 +1,5 @@
 """An administrator follows the guide: Alembic creates the tables, and the nodes' role gets few grants."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A store in the application's database, given by the application's URL or engine."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

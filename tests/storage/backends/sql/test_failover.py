@@ -1,7 +1,5 @@
 """Running nodes whose database server goes back to an earlier state."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace

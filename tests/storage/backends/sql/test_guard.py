@@ -1,7 +1,5 @@
 """The guard keeps an application's generated migration from dropping the log."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A server deletes a long range of segments in short statements of one transaction."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """What PyMySQL is told, given a URL and an option file. Nothing connects."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 import pytest

@@ -1,7 +1,5 @@
 """PostgreSQL behind PgBouncer: session pooling works, and the other pool modes are refused."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

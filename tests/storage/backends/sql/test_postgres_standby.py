@@ -1,7 +1,5 @@
 """The errors for a PostgreSQL server that waits for a standby or is one, and their remedies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """On PostgreSQL an append is one statement, with the same epoch check and outcomes as a transaction."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait

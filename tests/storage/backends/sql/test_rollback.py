@@ -1,7 +1,5 @@
 """The watermark in a node's data directory detects a rollback of its store on a database server."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

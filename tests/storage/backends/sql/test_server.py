@@ -1,7 +1,5 @@
 """Stores on database servers: the conformance rules, epochs, lost connections, and the schema."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which errors of a server are retried, and what they may say about a write."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """What the tests do when no database server can be found."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A group outlasts a database server that is down, refuses writes, or keeps a dead session."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`mosaik log rebind` works with a database URL that all nodes share."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Recovery after the server that holds all stores of a group was restored from a backup."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

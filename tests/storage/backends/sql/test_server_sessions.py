@@ -1,7 +1,5 @@
 """A store has one writer, and the stores in one database do not interfere with each other."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Server settings: which ones a session overrides, and how the rest affect the reported durability."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

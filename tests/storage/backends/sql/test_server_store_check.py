@@ -1,7 +1,5 @@
 """A node whose store on a database server was dropped does not start an empty log."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Creating and migrating the tables on a server, in a database that other applications share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Nodes that start together on a cluster with several primaries, played by one server without locks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager
 from functools import partial

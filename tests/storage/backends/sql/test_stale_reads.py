@@ -1,7 +1,5 @@
 """A connection that answers reads from an older copy of the tables, as a proxy with a standby does."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing

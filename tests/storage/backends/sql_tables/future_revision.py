@@ -1,7 +1,5 @@
 """A revision of the servers' schema that only a later mosaik would have."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

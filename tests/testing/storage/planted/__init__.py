@@ -4,8 +4,6 @@ Each bug replaces functions by name in this process, and states the rule that mu
 of its message. Bugs in an engine are modelled by the backends in `tests/testing/storage/mutants`.
 """
 
-from __future__ import annotations
-
 from tests.planting import registered
 
 from . import group, hard_state, log, store

@@ -1,7 +1,5 @@
 """A planted bug that a conformance rule must catch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Planted bugs in the handling of the hard state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

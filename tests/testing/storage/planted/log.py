@@ -1,7 +1,5 @@
 """Planted bugs in appending, reading, truncating and pruning entries."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

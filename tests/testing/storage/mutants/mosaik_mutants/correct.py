@@ -1,7 +1,5 @@
 """Correct journals that achieve durability in other ways than `JournalEngine`."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Stores with one bug each in the layer above the engine."""
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable, Sequence
