@@ -5,22 +5,18 @@ speed favours no side.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TypeVar
 
 __all__ = ["alternate", "in_turns"]
 
-Side = TypeVar("Side")
-Result = TypeVar("Result")
 
-
-def in_turns(sides: Sequence[Side], rounds: int) -> Iterator[tuple[int, Side]]:
+def in_turns[Side](sides: Sequence[Side], rounds: int) -> Iterator[tuple[int, Side]]:
     """Yield the number of the round, from 1, and the side whose turn it is."""
     for number in range(1, rounds + 1):
         for side in sides if number % 2 else reversed(sides):
             yield number, side
 
 
-async def alternate(
+async def alternate[Side, Result](
     sides: Sequence[Side], take_turn: Callable[[Side], Awaitable[Result]], rounds: int
 ) -> list[list[Result]]:
     """Measure the sides `in_turns`. Return the results of each, in the order of ``sides``."""

@@ -37,7 +37,7 @@ _PLACES: Final = {
 }
 _LOOPS: Final = {"asyncio": asyncio.new_event_loop, "uvloop": new_event_loop}
 
-_Write = Callable[[], Awaitable[object]]
+type _Write = Callable[[], Awaitable[object]]
 
 
 class Tally(Machine, name="tally"):

@@ -7,7 +7,6 @@ import tempfile
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -20,8 +19,6 @@ __all__ = [
     "resident_mib",
     "run_client",
 ]
-
-T = TypeVar("T")
 
 
 class NotRun(Exception):
@@ -71,7 +68,7 @@ async def open_client(
             await child.wait()
 
 
-async def run_client(
+async def run_client[T](
     result: type[T], module: str, *arguments: str, wrapper: Sequence[str] = ()
 ) -> T:
     """Run a client module in its own process, and parse the result on its last line of output.

@@ -18,14 +18,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial, reduce
 from types import FunctionType
-from typing import Any, NamedTuple, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 import pytest
 
 from mosaik.consensus import step
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 Target = Callable[..., Any] | property
@@ -70,12 +67,14 @@ class Change(Protocol):
     def plant(self, patch: pytest.MonkeyPatch, /) -> None: ...
 
 
-def replaces(target: Callable[P, R], substitute: Callable[P, R]) -> Replacement:
+def replaces[**P, R](target: Callable[P, R], substitute: Callable[P, R]) -> Replacement:
     """Replace a function with another of the same signature."""
     return Replacement(target, substitute)
 
 
-def wraps(target: Callable[P, R], wrap: Callable[[Callable[P, R]], Callable[P, R]]) -> Replacement:
+def wraps[**P, R](
+    target: Callable[P, R], wrap: Callable[[Callable[P, R]], Callable[P, R]]
+) -> Replacement:
     """Replace a function with ``wrap(original)``, to falsify its arguments or its result."""
     return Replacement(target, wrap(target))
 
@@ -121,7 +120,6 @@ class Bug:
             change.plant(patch)
 
 
-B = TypeVar("B", bound=Bug)
 _REGISTERED: list[Bug] = []
 
 
@@ -136,7 +134,7 @@ def register(new: Bug) -> None:
     _REGISTERED.append(new)
 
 
-def registered(kind: type[B]) -> list[B]:
+def registered[B: Bug](kind: type[B]) -> list[B]:
     """Return the bugs of one class, in the order in which their modules have registered them."""
     return [each for each in _REGISTERED if isinstance(each, kind)]
 

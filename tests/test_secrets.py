@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import msgspec
 import pydantic
@@ -39,7 +39,6 @@ from tests.planting import skips
 from tests.support.fakes import KEY
 from tests.support.members import Members
 
-T = TypeVar("T")
 MARK = "MARKED"
 #: It stands beside the secrets, so an output that shows nothing does not pass.
 PUBLIC = "visible"
@@ -101,7 +100,7 @@ class Keys(TypedDict):
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     held: T
 
 

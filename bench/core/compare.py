@@ -37,7 +37,7 @@ _LARGE: Final = {
 }
 
 #: The figures of one turn, by workload and unit. A unit that ends in "/s" is a rate, and any other a cost.
-_Figures = dict[tuple[str, str], float]
+type _Figures = dict[tuple[str, str], float]
 
 
 async def run(storage: str, *, commands: int, runs: int) -> Report:

@@ -44,7 +44,7 @@ class Store(Protocol):
         ...
 
 
-_Operation = Callable[[Store, int], Awaitable[object]]
+type _Operation = Callable[[Store, int], Awaitable[object]]
 
 
 class _Operations:

@@ -16,9 +16,9 @@ RANGE_KEYS: Final = 1000
 WATCHED_KEYS: Final = 20
 
 #: Starts the operation with this number.
-Send = Callable[[int], None]
+type Send = Callable[[int], None]
 #: Reports an operation's start time, from ``perf_counter``, and whether it succeeded.
-Done = Callable[[float, bool], None]
+type Done = Callable[[float, bool], None]
 
 
 class Workload(msgspec.Struct, frozen=True):

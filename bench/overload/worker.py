@@ -28,7 +28,7 @@ _KEY: Final = GroupKey.from_secret("the group that the benchmark floods")
 _LOCK_TTL: Final = 4.0
 
 #: The seconds that a bystander's call took, and whether it has succeeded.
-Sample = tuple[float, bool]
+type Sample = tuple[float, bool]
 
 
 class _Worker:

@@ -19,7 +19,7 @@ __all__ = ["run"]
 _BEHIND: Final = 200_000
 
 #: Takes a directory, a backend and a number of runs, and yields the stalls of each run.
-_Work = Callable[[Path, str, int], AsyncIterator[list[Stall]]]
+type _Work = Callable[[Path, str, int], AsyncIterator[list[Stall]]]
 
 
 async def run(stores: Sequence[str], *, runs: int, entries: int) -> str:

@@ -8,15 +8,13 @@ a step has `MAX_IDLE` seconds.
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from mosaik._system.prctl import IS_LINUX
 from mosaik._util.loops import run_together
 from mosaik.errors import MosaikError
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode
-
-T = TypeVar("T")
 
 #: Seconds without progress after which the demo fails. They cover several elections, and where the nodes'
 #: work cannot be seen, also a slow start.
@@ -70,7 +68,7 @@ class Watchdog:
     def on_acknowledged(self) -> None:
         self._acknowledged += 1
 
-    async def wait_for(self, work: Awaitable[T], node: ClusterNode | None = None) -> T:
+    async def wait_for[T](self, work: Awaitable[T], node: ClusterNode | None = None) -> T:
         """Return the result of `work`. If the nodes stall, cancel it and raise `DemoStalled`.
 
         With `node`, only that node's work counts as progress, because the others can go on without it.

@@ -23,12 +23,10 @@ import warnings
 from _thread import RLock
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakSet
 
 from mosaik._system.gevent import native_rlock
-
-T = TypeVar("T")
 
 _child_hooks: Final[list[Callable[[], object]]] = []
 #: The last process in which the hooks have started, and the last in which they have finished.
@@ -119,7 +117,7 @@ def skip_native_exit_handlers(when: Callable[[], bool]) -> None:
             in_forked_child(lambda: when() and libc.on_exit(libc["_exit"], None))
 
 
-def call_in_fork(function: Callable[[], T], timeout: float) -> T:
+def call_in_fork[T](function: Callable[[], T], timeout: float) -> T:
     """Call a function in a forked child and return its result. Without `os.fork`, call it in this process.
 
     The result must be picklable. If the function raises, or the child takes over `timeout` seconds, this
@@ -133,7 +131,7 @@ def call_in_fork(function: Callable[[], T], timeout: float) -> T:
         raise ChildProcessError(repr(error)) from error
 
 
-def _call_in_child(
+def _call_in_child[T](
     fork: Callable[[], int], kill: int, function: Callable[[], T], timeout: float
 ) -> T:
     from multiprocessing import Pipe  # Only the test tools need it.

@@ -3,17 +3,15 @@
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED
-
-T = TypeVar("T")
 
 _RETRIES: Final = 1000
 _RETRY_DELAY: Final = 0.002
 
 
-def when_unused(access: Callable[[], T]) -> T:
+def when_unused[T](access: Callable[[], T]) -> T:
     """Call ``access``, which reads or replaces a small file, and return its result.
 
     Windows refuses to replace a file that is being read, and to read one that is being replaced. So on

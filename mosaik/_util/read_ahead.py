@@ -6,15 +6,13 @@ each item evict each other, and take about a third longer.
 
 import time
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 #: The length of a burst. It also limits the memory of the items, and the work on any that nobody takes.
 _SECONDS: Final = 0.002
 
 
-def read_ahead(items: Iterable[T]) -> Iterator[T]:
+def read_ahead[T](items: Iterable[T]) -> Iterator[T]:
     """Yield the same items, but fetch them from ``items`` in advance, in bursts of two milliseconds.
 
     If ``items`` raises, all earlier items are yielded before the exception.

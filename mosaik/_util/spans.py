@@ -10,7 +10,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Final, Literal
 
 from mosaik._util.interruptions import reraise_interruption
 from mosaik._util.logging import RateLimitedLog, get_logger
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from opentelemetry import trace
     from opentelemetry.context import Context
 
-T = TypeVar("T")
 
 _API: Final = "opentelemetry.trace"
 _IDS_SIZE: Final = 25
@@ -130,7 +129,7 @@ class Span:
                 self._span = span
                 self.context = _encode(span.get_span_context()) or parent
 
-    def run(self, function: Callable[[], T]) -> T:
+    def run[T](self, function: Callable[[], T]) -> T:
         """Call a function while this span is active."""
         if self._span is None:
             return function()

@@ -17,14 +17,11 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from mosaik._system.forks import ForkSafeLock, in_forked_child, notice_fork
 from mosaik._system.frames import top_frames
 from mosaik._system.gevent import Latch, forget_native_thread, has_gevent, native_rlock, unpatched
-
-T = TypeVar("T")
-P = ParamSpec("P")
 
 #: Seconds that the interpreter's exit waits for the functions that are still running.
 _EXIT_WAIT: Final = 10.0
@@ -56,7 +53,7 @@ class LastingExecutor(Executor):
         self._waiting: Final[deque[tuple[Future[Any], Callable[[], object]]]] = deque()
         self._running = 0
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         # Two native threads use the future, so its lock must not be gevent's.
         future._condition = threading.Condition(native_rlock())

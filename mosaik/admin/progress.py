@@ -6,9 +6,9 @@ from contextlib import AbstractContextManager, nullcontext
 from mosaik._util.logging import get_logger
 
 #: A function that is called with the amount of work done since its last call, usually in entries.
-ProgressCallback = Callable[[int], None]
+type ProgressCallback = Callable[[int], None]
 #: Spans one phase of an operation. It takes a label, and the number of entries or None if unknown.
-ProgressTracker = Callable[[str, int | None], AbstractContextManager[ProgressCallback]]
+type ProgressTracker = Callable[[str, int | None], AbstractContextManager[ProgressCallback]]
 
 
 def no_progress(label: str, total: int | None, /) -> AbstractContextManager[ProgressCallback]:

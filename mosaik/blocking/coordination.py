@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import wraps
-from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast, overload
+from typing import Any, Concatenate, Final, Self, cast, overload
 
 from mosaik import coordination as aio
 from mosaik._system.gevent import caller_liveness
@@ -22,12 +22,6 @@ from mosaik.errors import LeaseLost
 from mosaik.protocol.calls.results import Consistency
 from mosaik.state_machine.protocol.events import Event
 
-A = TypeVar("A")
-L = TypeVar("L", bound=aio.Lease)
-T = TypeVar("T")
-V = TypeVar("V")
-P = ParamSpec("P")
-
 #: Seconds that a release waits for a loop that does not run. The lease then expires by itself.
 _RELEASE_WAIT: Final = 2.0
 
@@ -41,7 +35,7 @@ def unwrap_target(target: Target) -> aio.Target:
     return unwrap(handle)
 
 
-class _OnTarget(Handle[A]):
+class _OnTarget[A](Handle[A]):
     """The base class of `KV`, `Lock` and `Election`, which send their requests through a client or a group.
 
     `create` makes the asynchronous object, and is called again in a forked child process.
@@ -57,7 +51,7 @@ class _OnTarget(Handle[A]):
         return self._target._request_timeout(failure)  # pyright: ignore[reportPrivateUsage]
 
 
-class Watch(Handle[aio.Watch[V]], Generic[V]):
+class Watch[V](Handle[aio.Watch[V]]):
     """An endless iterator over events, with the guarantees of `mosaik.coordination.Watch`.
 
     Use it from one thread at a time, in the process that created it.
@@ -121,7 +115,7 @@ class Watch(Handle[aio.Watch[V]], Generic[V]):
 
 
 @overload
-def watch(
+def watch[V](
     target: Target,
     key: str = "",
     *,
@@ -237,7 +231,9 @@ def _lock_limit(timeout: float | None, ttl: float) -> Limit:
     return Limit(ttl if timeout == 0 else timeout, lock_failure)
 
 
-def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]], limit: Limit) -> L:
+def _acquire[A, L: aio.Lease](
+    handle: Handle[A], acquire: Callable[[A], Awaitable[L]], limit: Limit
+) -> L:
     """Await `acquire` on the background event loop, and return the lease that it obtains.
 
     The lease is released if the caller is interrupted, and when the interpreter exits. If its holder is a
@@ -278,7 +274,7 @@ class _CallersKV(aio.KV):
         return self._client.query(request, consistency)
 
 
-def _queries(
+def _queries[**P, T](
     method: Callable[Concatenate[aio.KV, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[KV, P], T]:
     """Make a blocking method from a `KV` coroutine that awaits only queries.

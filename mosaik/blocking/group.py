@@ -1,6 +1,6 @@
 """The blocking forms of `mosaik.Group`, and of the objects that its `when`, `tasks` and `timers` return."""
 
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, TypeVar, overload
 
 from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Executing, Handle, call, read, waits
@@ -17,10 +17,6 @@ from mosaik.replica.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.state_machine.protocol.calls import Returning
 
 A_co = TypeVar("A_co", covariant=True)
-C = TypeVar("C")
-Q = TypeVar("Q")
-R = TypeVar("R")
-T = TypeVar("T")
 
 
 class CommittedWatcher(Handle[aio_when.CommittedWatcher]):
@@ -95,7 +91,7 @@ class Timers(_GroupPart[aio_timers.Timers]):
     retry = waits(aio_timers.Timers.retry, write_failure)
 
 
-class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
+class Group[C, Q, R](Executing[aio.Group[C, Q, R], C, R]):
     """A group that runs in this process. It has the methods and errors of `mosaik.Group`.
 
     The builder's ``join()`` returns it. The state machine runs on mosaik's thread, so read it through
@@ -159,7 +155,7 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
         return When(read(self, lambda group: group.when()), timeout=timeout)
 
     @overload
-    def query(
+    def query[T](
         self,
         query: Returning[Q, T],
         consistency: Consistency = ...,
@@ -184,7 +180,7 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
         )
 
     @overload
-    def query_at(
+    def query_at[T](
         self,
         query: Returning[Q, T],
         consistency: Consistency = ...,

@@ -24,7 +24,6 @@ from typing import (
     Final,
     Generic,
     Never,
-    ParamSpec,
     Protocol,
     Self,
     TypeVar,
@@ -43,12 +42,9 @@ from mosaik.protocol.calls.importing import ROW_TIMEOUT, Import
 from mosaik.protocol.calls.results import AppliedRange
 from mosaik.state_machine.protocol.calls import Returning
 
-A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
 C = TypeVar("C")
 R = TypeVar("R")
-T = TypeVar("T")
-P = ParamSpec("P")
 
 
 class Handle(ProcessBound, Generic[A_co]):
@@ -147,7 +143,7 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
     """The base class that gives the blocking `Group` and `Client` their methods for executing commands."""
 
     @overload
-    def execute(
+    def execute[T](
         self,
         command: Returning[C, T],
         *,
@@ -179,7 +175,7 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         return applied
 
     @overload
-    def execute_many(
+    def execute_many[T](
         self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
     ) -> AppliedRange[T]: ...
     @overload
@@ -219,7 +215,7 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         return rows.run_blocking(commands, lambda: current().run(rows.send, limit=limit))
 
 
-def unwrap(handle: Handle[A]) -> A:
+def unwrap[A](handle: Handle[A]) -> A:
     """Return the asynchronous object of a blocking handle of this process, or raise `ConfigError`."""
     if not isinstance(handle, Handle):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
         raise ConfigError(
@@ -229,7 +225,7 @@ def unwrap(handle: Handle[A]) -> A:
     return handle._unwrap()  # pyright: ignore[reportPrivateUsage]
 
 
-def call(
+def call[A, T](
     handle: Handle[A],
     work: Callable[[A], Awaitable[T]],
     *,
@@ -256,7 +252,7 @@ def call(
     return current().run(limited, undo, limit)
 
 
-def read(handle: Handle[A], function: Callable[[A], T]) -> T:
+def read[A, T](handle: Handle[A], function: Callable[[A], T]) -> T:
     """Call a synchronous function on the background event loop, passing the object that `handle` wraps."""
 
     async def work(wrapped: A) -> T:
@@ -265,7 +261,7 @@ def read(handle: Handle[A], function: Callable[[A], T]) -> T:
     return call(handle, work, limit=handle._limit(wait_failure))  # pyright: ignore[reportPrivateUsage]
 
 
-def iterate(
+def iterate[A, T](
     handle: Handle[A], start: Callable[[A], AsyncIterator[T]], limit: Limit
 ) -> Generator[T]:
     """Yield the items of the asynchronous iterator that `start` creates from the object that `handle` wraps.
@@ -280,7 +276,7 @@ def iterate(
             return
 
 
-def waits(
+def waits[A, **P, T](
     method: Callable[Concatenate[A, P], Awaitable[T]],
     failure: Failure = wait_failure,
     *,
@@ -301,7 +297,9 @@ def waits(
     return wraps(method)(blocking)
 
 
-def reads(method: Callable[Concatenate[A, P], T]) -> Callable[Concatenate[Handle[A], P], T]:
+def reads[A, **P, T](
+    method: Callable[Concatenate[A, P], T],
+) -> Callable[Concatenate[Handle[A], P], T]:
     """Turn a synchronous method into a handle's thread-safe method, which calls it on the background loop."""
 
     def blocking(self: Handle[A], /, *args: Any, **kwargs: Any) -> T:
@@ -310,7 +308,7 @@ def reads(method: Callable[Concatenate[A, P], T]) -> Callable[Concatenate[Handle
     return wraps(method)(blocking)
 
 
-def constructor_of(
+def constructor_of[**P](
     cls: Callable[P, object],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
     """Return a decorator that gives an ``__init__`` the signature of the constructor of `cls`.
@@ -320,7 +318,7 @@ def constructor_of(
     return wraps(cls.__init__)
 
 
-def _bind(
+def _bind[T](
     method: Callable[..., T], args: tuple[object, ...], kwargs: dict[str, object]
 ) -> Callable[[object], T]:
     positional = [_prepare(value) for value in args]
@@ -339,7 +337,7 @@ def _prepare(argument: object) -> object:
     return list(cast("Iterator[object]", argument)) if isinstance(argument, Iterator) else argument
 
 
-class Attribute(Generic[T]):
+class Attribute[T]:
     """A descriptor for a read-only attribute of a handle, which reads the wrapped object's attribute."""
 
     def __set_name__(self, owner: type[Handle[object]], name: str) -> None:

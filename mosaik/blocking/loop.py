@@ -41,7 +41,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import suppress
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from mosaik._system.descriptors import track_loop
 from mosaik._system.forks import around_fork, in_forked_child, notice_fork
@@ -64,7 +64,6 @@ from mosaik.protocol.calls.trust import is_blocking_call
 
 _logger = get_logger("mosaik.blocking")
 
-T = TypeVar("T")
 
 #: Seconds that an interrupted caller waits for the cleanup, which then continues in the background.
 _CLEANUP_WAIT: Final = 5.0
@@ -102,7 +101,7 @@ class LoopThread:
         self._is_exiting = False
         self._crash: BaseException | None = None
 
-    def run(
+    def run[T](
         self,
         work: Callable[[], Awaitable[T]],
         undo: Callable[[T], Awaitable[object]] | None = None,
@@ -214,7 +213,7 @@ class LoopThread:
                 return any(frame.f_globals.get("__name__") == "bdb" for frame in frames)
         return False
 
-    def _abandon(self, call: _Call[T], undo: Callable[[T], Awaitable[object]] | None) -> Latch:
+    def _abandon[T](self, call: _Call[T], undo: Callable[[T], Awaitable[object]] | None) -> Latch:
         """Cancel a call whose caller has stopped waiting, or pass its result to `undo` if it has succeeded.
 
         This only starts the cleanup. Return an event that is set when the cleanup is done.
@@ -228,13 +227,13 @@ class LoopThread:
         self.call_soon(cleanup.start)
         return cleanup.finished
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the interpreter exits. Call this on the loop."""
         task = asyncio.create_task(work)
         self._follow(task)
         return task
 
-    def _follow(self, work: Awaitable[T]) -> asyncio.Future[T]:
+    def _follow[T](self, work: Awaitable[T]) -> asyncio.Future[T]:
         """Run and track any awaitable, like `spawn`.
 
         A future is not wrapped in a task, which saves two iterations of the event loop.
@@ -329,7 +328,7 @@ class LoopThread:
         asyncio.get_running_loop().stop()
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A call that a thread makes on the event loop and waits for.
 
     All methods except `claim` run on the event loop.

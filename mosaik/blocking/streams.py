@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import wraps
 from types import UnionType
-from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Final, Self, TypeVar
 
 from mosaik import streams as aio
 from mosaik._util.validation import Seconds
@@ -19,9 +19,6 @@ from mosaik.streams.builder import StreamBuilder
 from mosaik.streams.handles import StreamHandle
 from mosaik.streams.publisher import CLOSE_TIMEOUT
 
-T = TypeVar("T")
-P = ParamSpec("P")
-H = TypeVar("H", bound=Handle[Any])
 B_co = TypeVar("B_co", bound=StreamBuilder, covariant=True)
 S_co = TypeVar("S_co", bound=StreamHandle, covariant=True)
 
@@ -63,7 +60,7 @@ class _StreamHandle(Handle[S_co]):
             current().close(unwrap(self).__aexit__, CLOSE_TIMEOUT, is_quiet=kind is not None)
 
 
-class Producer(_StreamHandle[aio.Producer[T]], Generic[T]):
+class Producer[T](_StreamHandle[aio.Producer[T]]):
     """The sending end of a stream. It has the methods and errors of `mosaik.streams.Producer`."""
 
     send = waits(aio.Producer[T].send)
@@ -76,7 +73,7 @@ class Producer(_StreamHandle[aio.Producer[T]], Generic[T]):
         call(self, lambda it: it.close(timeout), limit=self._limit(wait_failure, timeout))
 
 
-class Consumer(_StreamHandle[aio.Consumer[T]], Generic[T]):
+class Consumer[T](_StreamHandle[aio.Consumer[T]]):
     """The receiving end of a stream. A ``for`` loop yields its items until it is closed."""
 
     def __init__(self, wrapped: aio.Consumer[T]) -> None:
@@ -117,7 +114,9 @@ class Consumer(_StreamHandle[aio.Consumer[T]], Generic[T]):
         return call(self, work, undo=put_back, timeout=timeout)
 
 
-def _step(method: Callable[Concatenate[Any, P], object]) -> Callable[Concatenate[H, P], H]:
+def _step[**P, H: Handle[Any]](
+    method: Callable[Concatenate[Any, P], object],
+) -> Callable[Concatenate[H, P], H]:
     """Wrap a configuration method of an asynchronous stream builder, for use in the blocking builder.
 
     The method runs on the caller's thread, because it does not need the event loop.
@@ -136,7 +135,7 @@ class _Builder(Handle[B_co]):
     with_buffer_size = _step(StreamBuilder.with_buffer_size)
 
 
-class ProducerBuilder(_Builder[aio.ProducerBuilder[T]], Generic[T]):
+class ProducerBuilder[T](_Builder[aio.ProducerBuilder[T]]):
     """The settings of a producer; see `mosaik.streams.ProducerBuilder`."""
 
     with_max_consumers = _step(aio.ProducerBuilder[T].with_max_consumers)
@@ -147,7 +146,7 @@ class ProducerBuilder(_Builder[aio.ProducerBuilder[T]], Generic[T]):
         return Producer(read(self, lambda builder: builder.build()))
 
 
-class ConsumerBuilder(_Builder[aio.ConsumerBuilder[T]], Generic[T]):
+class ConsumerBuilder[T](_Builder[aio.ConsumerBuilder[T]]):
     """The settings of a consumer; see `mosaik.streams.ConsumerBuilder`."""
 
     with_max_producers = _step(aio.ConsumerBuilder[T].with_max_producers)
@@ -163,7 +162,7 @@ class Streams(Handle[aio.Streams]):
 
     stats = reads(aio.Streams.stats)
 
-    def produce(
+    def produce[T](
         self,
         of: type[T] | UnionType,
         *,
@@ -174,7 +173,7 @@ class Streams(Handle[aio.Streams]):
         """Open a producer with the default settings; see `mosaik.streams.Streams.produce`."""
         return self.producer(of, name=name, key=key, public=public).build()
 
-    def consume(
+    def consume[T](
         self,
         of: type[T] | UnionType,
         *,
@@ -185,7 +184,7 @@ class Streams(Handle[aio.Streams]):
         """Open a consumer with the default settings; see `mosaik.streams.Streams.consume`."""
         return self.consumer(of, name=name, key=key, public=public).build()
 
-    def producer(
+    def producer[T](
         self,
         of: type[T] | UnionType,
         *,
@@ -196,7 +195,7 @@ class Streams(Handle[aio.Streams]):
         """Return a builder for a producer; see `mosaik.streams.Streams.producer`."""
         return ProducerBuilder(unwrap(self).producer(of, name=name, key=key, public=public))
 
-    def consumer(
+    def consumer[T](
         self,
         of: type[T] | UnionType,
         *,

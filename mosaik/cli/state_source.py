@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 from click.core import ParameterSource
@@ -37,7 +37,6 @@ from mosaik.machines.machine.inspection.attributes import attributes_in
 from mosaik.protocol.operators.operations import FindRows, ReadRow
 from mosaik.storage.backup.point import Moment, Point
 
-_T = TypeVar("_T")
 #: How often a backup or a row is fetched before its error counts.
 _FETCH_ATTEMPTS: Final = 3
 
@@ -127,17 +126,17 @@ async def _read_row(request: ReadRow, operator: Operator, member: str | None) ->
     return State(attributes_in(it), Moment(it.index, it.time_ms), it.spec.version)
 
 
-def _ask_member(
-    ask: Callable[[Operator, str | None], Awaitable[_T]],
+def _ask_member[T](
+    ask: Callable[[Operator, str | None], Awaitable[T]],
     backup: str | None,
     clusters: tuple[str, ...],
     accept_short_listing: bool,
     **options: Any,
-) -> _T | None:
+) -> T | None:
     """Return what ``ask`` learns from a member, or None if a backup must tell."""
     if backup is not None or clusters or accept_short_listing:
         return None
-    answers: list[_T] = []
+    answers: list[T] = []
     if status := _collect(ask=ask, into=answers, **options):
         raise click.exceptions.Exit(status)
     return next(iter(answers), None)
@@ -158,7 +157,7 @@ async def _collect(
         print_warning(f"{error}; fetching a backup")
 
 
-async def _with_retries(fetch: Callable[[], Awaitable[_T]]) -> _T:
+async def _with_retries[T](fetch: Callable[[], Awaitable[T]]) -> T:
     """Read from a member. If it fails meanwhile, start again, by default with the next leader."""
     for _ in range(_FETCH_ATTEMPTS - 1):
         try:

@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, takewhile
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from mosaik._util.pacing import jittered, run_staggered
 from mosaik.client.handshake import MemberStarting, MemberUnavailable
@@ -56,10 +56,7 @@ class _Contact(Protocol):
     def status(self) -> Affiliation: ...
 
 
-C = TypeVar("C", bound=_Contact)
-
-
-class MemberSearch(Generic[C]):
+class MemberSearch[C: _Contact]:
     """The addresses of a group's members, and the search among them.
 
     Args:

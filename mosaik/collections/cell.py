@@ -1,14 +1,11 @@
 """`Cell` and `Once`, the replicated collections of at most one value."""
 
-from typing import Final, Generic, TypeVar, Unpack
+from typing import Final, Unpack
 
 from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Elements, TypeOf
 from mosaik.collections.replica.table import Exchange, Put, Table
 from mosaik.network import Network
-
-T = TypeVar("T")
-U = TypeVar("U")
 
 #: The only key of the table.
 _KEY: Final = b""
@@ -18,7 +15,7 @@ def _has_value(table: Table) -> bool:
     return _KEY in table.items
 
 
-class CellReader(Collection[Table], Generic[T]):
+class CellReader[T](Collection[Table]):
     """A read-only handle of a `Cell`. ``bool(handle)`` is True if the cell has a value."""
 
     _kind = "cell"
@@ -44,20 +41,20 @@ class CellReader(Collection[Table], Generic[T]):
         return values.decode((await waiting).items[_KEY])
 
 
-class Cell(CellReader[T]):
+class Cell[T](CellReader[T]):
     """A replicated variable that is empty or has one value."""
 
     _is_writer = True
 
     @staticmethod
-    def writer(
+    def writer[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Cell[U]:
         """Open the cell for reading and writing. See `Collection` for the arguments and errors."""
         return Cell(network, name, value_type, options)
 
     @staticmethod
-    def reader(
+    def reader[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> CellReader[U]:
         """Open the cell for reading only, on a node that does not vote. The arguments are as for `writer`."""
@@ -82,26 +79,26 @@ class Cell(CellReader[T]):
         return self._values.decode_optional(await self._write(Put(_KEY, None)))
 
 
-class OnceReader(CellReader[T]):
+class OnceReader[T](CellReader[T]):
     """A read-only handle of a `Once`. ``bool(handle)`` is True if the value has been set."""
 
     _kind = "once"
 
 
-class Once(OnceReader[T]):
+class Once[T](OnceReader[T]):
     """A replicated variable that is set once. The first committed value stays forever."""
 
     _is_writer = True
 
     @staticmethod
-    def writer(
+    def writer[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Once[U]:
         """Open the variable for reading and writing. See `Collection` for the arguments and errors."""
         return Once(network, name, value_type, options)
 
     @staticmethod
-    def reader(
+    def reader[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> OnceReader[U]:
         """Open the variable for reading only, on a node that does not vote. See `writer` for arguments."""

@@ -1,20 +1,15 @@
 """`Dict`, a replicated dictionary."""
 
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
-from typing import Generic, TypeVar, Unpack, cast
+from typing import Unpack, cast
 
 from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Elements, Keys, TypeOf, one_write
 from mosaik.collections.replica.table import Clear, Exchange, Put, PutMany, RemoveMany, Table
 from mosaik.network import Network
 
-K = TypeVar("K")
-V = TypeVar("V")
-K2 = TypeVar("K2")
-V2 = TypeVar("V2")
 
-
-class DictReader(Collection[Table], Mapping[K, V], Generic[K, V]):
+class DictReader[K, V](Collection[Table], Mapping[K, V]):
     """A read-only handle of a `Dict`. It is a `Mapping` that iterates in insertion order."""
 
     _kind = "map"
@@ -57,27 +52,27 @@ class DictReader(Collection[Table], Mapping[K, V], Generic[K, V]):
 
 
 # The standard views look up each key during the iteration, and fail if it has been removed.
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: DictReader[object, V]
 
     def __iter__(self) -> Iterator[V]:
         return self._mapping._iter_values()  # pyright: ignore[reportPrivateUsage]
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K, V](ItemsView[K, V]):
     _mapping: DictReader[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
         return zip(self._mapping, self._mapping.values(), strict=True)
 
 
-class Dict(DictReader[K, V]):
+class Dict[K, V](DictReader[K, V]):
     """A replicated dictionary."""
 
     _is_writer = True
 
     @staticmethod
-    def writer(
+    def writer[K2, V2](
         network: Network,
         name: str,
         key_type: TypeOf[K2],
@@ -88,7 +83,7 @@ class Dict(DictReader[K, V]):
         return Dict(network, name, key_type, value_type, options)
 
     @staticmethod
-    def reader(
+    def reader[K2, V2](
         network: Network,
         name: str,
         key_type: TypeOf[K2],

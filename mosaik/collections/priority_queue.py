@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar, Unpack
+from typing import Any, Final, NamedTuple, Unpack
 
 from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica import queue
@@ -11,17 +11,10 @@ from mosaik.errors import ConfigError, InvalidRequest, OutOfRange
 from mosaik.network import Network
 from mosaik.state_machine.values.table import is_blank
 
-P = TypeVar("P")
-K = TypeVar("K")
-V = TypeVar("V")
-P2 = TypeVar("P2")
-K2 = TypeVar("K2")
-V2 = TypeVar("V2")
-
 _OMITTED: Final[Any] = object()
 
 
-class QueueEntry(NamedTuple, Generic[P, K, V]):
+class QueueEntry[P, K, V](NamedTuple):
     """An entry of a `PriorityQueue`. Its ``key`` identifies it in the queue."""
 
     priority: P
@@ -29,7 +22,7 @@ class QueueEntry(NamedTuple, Generic[P, K, V]):
     value: V
 
 
-class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
+class PriorityQueueReader[P, K, V](Collection[queue.Queue]):
     """A read-only handle of a `PriorityQueue`.
 
     ``key in jobs`` and ``jobs[key]`` look up a key. Iteration yields each `QueueEntry` by ascending
@@ -106,7 +99,7 @@ class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
         return None if item is None else self._decode(item)
 
 
-class PriorityQueue(PriorityQueueReader[P, K, V]):
+class PriorityQueue[P, K, V](PriorityQueueReader[P, K, V]):
     """A replicated double-ended priority queue, in which each entry has a unique key.
 
     Entries of one priority are first in, first out at both ends. An entry counts as new when its
@@ -117,7 +110,7 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
     _is_writer = True
 
     @staticmethod
-    def writer(
+    def writer[P2, K2, V2](
         network: Network,
         name: str,
         priority_type: TypeOf[P2],
@@ -143,7 +136,7 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
         return PriorityQueue(network, name, priority_type, key_type, value_type, capacity, options)
 
     @staticmethod
-    def reader(
+    def reader[P2, K2, V2](
         network: Network,
         name: str,
         priority_type: TypeOf[P2],

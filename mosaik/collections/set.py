@@ -2,21 +2,18 @@
 
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from typing import Final, Generic, TypeVar, Unpack
+from typing import Final, Unpack
 
 from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Keys, TypeOf
 from mosaik.collections.replica.table import Clear, Put, PutMany, RemoveMany, Table
 from mosaik.network import Network
 
-T = TypeVar("T")
-U = TypeVar("U")
-
 #: The value that the table holds for each member.
 _PRESENT: Final = b""
 
 
-class SetReader(Collection[Table], AbstractSet[T], Generic[T]):
+class SetReader[T](Collection[Table], AbstractSet[T]):
     """A read-only handle of a `Set`. It iterates in insertion order.
 
     It compares with other sets, so ``members <= other`` tests for a subset. Operators such as ``&``
@@ -38,24 +35,24 @@ class SetReader(Collection[Table], AbstractSet[T], Generic[T]):
         return (self._values.decode(value) for value, _ in self._contents.frozen_rows())
 
     @classmethod
-    def _from_iterable(cls, it: Iterable[U]) -> set[U]:
+    def _from_iterable[U](cls, it: Iterable[U]) -> set[U]:
         return set(it)
 
 
-class Set(SetReader[T]):
+class Set[T](SetReader[T]):
     """A replicated set."""
 
     _is_writer = True
 
     @staticmethod
-    def writer(
+    def writer[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Set[U]:
         """Open the set for reading and writing. See `Collection` for the arguments and errors."""
         return Set(network, name, value_type, options)
 
     @staticmethod
-    def reader(
+    def reader[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> SetReader[U]:
         """Open the set for reading only, on a node that does not vote. The arguments are as for `writer`."""

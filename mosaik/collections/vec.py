@@ -1,7 +1,7 @@
 """`Vec`, a replicated list."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Generic, TypeVar, Unpack, overload
+from typing import Any, Unpack, overload
 
 from mosaik.collections.base import Collection, OpenOptions, stored_type
 from mosaik.collections.replica.elements import Elements, TypeOf
@@ -19,11 +19,8 @@ from mosaik.errors import InvalidRequest, OutOfRange
 from mosaik.network import Network
 from mosaik.state_machine.protocol.calls import preview
 
-T = TypeVar("T")
-U = TypeVar("U")
 
-
-class VecReader(Collection[Vector], Sequence[T], Generic[T]):
+class VecReader[T](Collection[Vector], Sequence[T]):
     """A read-only handle of a `Vec`. It is a `Sequence`, and a slice of it is a plain list."""
 
     _kind = "vec"
@@ -77,7 +74,7 @@ class VecReader(Collection[Vector], Sequence[T], Generic[T]):
         return map(self._values.decode, list(reversed(self._contents.items)))
 
 
-class Vec(VecReader[T]):
+class Vec[T](VecReader[T]):
     """A replicated list that is fast at both ends.
 
     A negative index counts from the end. The index of a write is checked when the write is applied.
@@ -87,14 +84,14 @@ class Vec(VecReader[T]):
     _is_writer = True
 
     @staticmethod
-    def writer(
+    def writer[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Vec[U]:
         """Open the list for reading and writing. See `Collection` for the arguments and errors."""
         return Vec(network, name, value_type, options)
 
     @staticmethod
-    def reader(
+    def reader[U](
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> VecReader[U]:
         """Open the list for reading only, on a node that does not vote. The arguments are as for `writer`."""
@@ -153,7 +150,7 @@ class Vec(VecReader[T]):
         """Remove all values, and return their number."""
         return await self.truncate(0)
 
-    async def _write_at(self, command: Write[U | None], missing: str) -> U:
+    async def _write_at[U](self, command: Write[U | None], missing: str) -> U:
         result = await self._write(command)
         if result is None:
             raise OutOfRange(f"{self.name!r} had no {missing}, so nothing was changed")

@@ -1,15 +1,13 @@
 """`Key`, with which the conditions of a transaction are written as comparisons."""
 
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from mosaik.machines.key_value import Compare, Range
 from mosaik.machines.key_value.ranges import Field
 from mosaik.machines.key_value.requests import Operator
 
-T = TypeVar("T", int, bytes)
 
-
-class _Attribute(Generic[T]):  # noqa: PLW1641 - it is not a value
+class _Attribute[T: (int, bytes)]:  # noqa: PLW1641 - it is not a value
     """One attribute of a stored key or of a range of keys, such as the value or the version.
 
     Comparing this object with ``==``, ``<`` and so on returns a transaction's condition instead of a bool.

@@ -7,19 +7,18 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from heapq import merge
 from itertools import chain, islice
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from mosaik.machines.key_value import Item, KeyValueRejected, Outcome, Page, Range
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
 from mosaik.machines.key_value.ranges import without_values
 
-Read = Callable[[Range], Awaitable[Page]]
-R = TypeVar("R", bound=Page | Outcome)
+type Read = Callable[[Range], Awaitable[Page]]
 
 _MAX_RESTARTS: Final = 2
 
 
-async def read_whole(start: Callable[[], Awaitable[R]], read: Read) -> R:
+async def read_whole[R: Page | Outcome](start: Callable[[], Awaitable[R]], read: Read) -> R:
     """Run the query ``start``, fetch its remaining pages with ``read``, and return the whole result.
 
     All pages are read at one revision. If that revision is no longer kept, as when another member takes over

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
+from typing import Any, Final, Protocol, TypeGuard, cast
 
 from mosaik.encoding.digest import short
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, QueryOffline
@@ -10,8 +10,6 @@ from mosaik.primitives.position import Applied
 from mosaik.state_machine.protocol.calls import Command, Query
 from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
 from mosaik.state_machine.protocol.returned import ReturnedReader
-
-R = TypeVar("R")
 
 #: Seconds between two attempts of a request, while the group is unavailable.
 RETRY_DELAY: Final = 0.05
@@ -151,7 +149,7 @@ def _is_member(target: object) -> TypeGuard[_Member]:
     return hasattr(target, "feed")
 
 
-async def execute(target: Target, command: Command[R], member_timeout: float | None = None) -> R:
+async def execute[R](target: Target, command: Command[R], member_timeout: float | None = None) -> R:
     """Replicate a command exactly once and return its result."""
     try:
         if _is_member(target):
@@ -165,12 +163,12 @@ async def execute(target: Target, command: Command[R], member_timeout: float | N
     return applied.result
 
 
-async def execute_urgent(target: Target, command: Command[R]) -> R:
+async def execute_urgent[R](target: Target, command: Command[R]) -> R:
     """Replicate a small command ahead of the target's other calls. It may be applied more than once."""
     return cast("R", (await target._execute_urgent(command)).result)  # pyright: ignore[reportPrivateUsage]
 
 
-async def query_seen(target: Target, request: Query[R]) -> R:
+async def query_seen[R](target: Target, request: Query[R]) -> R:
     """Run a query on a state at least as new as every result that the target has received.
 
     A client needs no quorum for such a query. A `Group` runs a linearizable query instead, because a member's
@@ -181,7 +179,7 @@ async def query_seen(target: Target, request: Query[R]) -> R:
     return cast("R", await cast("_Client", target).query(request, "weak"))
 
 
-async def query(target: Target, request: Query[R]) -> R:
+async def query[R](target: Target, request: Query[R]) -> R:
     """Run a linearizable query and return its result."""
     try:
         result: R = await (

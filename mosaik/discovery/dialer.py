@@ -53,8 +53,8 @@ _MAX_BOOTSTRAP_BACKOFF: Final = 1.0
 
 log = get_logger("mosaik.discovery")
 
-_Key = PeerId | str
-Connect = Callable[[str, PeerId | None, Container[PeerId]], Awaitable[PeerId]]
+type _Key = PeerId | str
+type Connect = Callable[[str, PeerId | None, Container[PeerId]], Awaitable[PeerId]]
 #: Seconds between warnings about a persistent failure. The interval doubles up to the maximum.
 _INITIAL_INTERVAL: Final = 10.0
 _MAX_INTERVAL: Final = 3600.0

@@ -9,7 +9,7 @@ import random
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -53,10 +53,9 @@ _START_GRACE: Final = 10.0
 _MAX_ANSWERED: Final = 1024
 
 log = get_logger("mosaik.discovery")
-T = TypeVar("T")
 
 
-class _Subscribers(Generic[T]):
+class _Subscribers[T]:
     """A list of callbacks, which are called in order of subscription."""
 
     def __init__(self) -> None:

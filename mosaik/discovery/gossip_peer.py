@@ -17,7 +17,7 @@ from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import Link
 
 #: A received entry, departure or end of a catalog that waits to be processed.
-Work = Update | CatalogEnd
+type Work = Update | CatalogEnd
 
 #: The memory overhead of one item of work, in bytes.
 WORK_OVERHEAD: Final = 64

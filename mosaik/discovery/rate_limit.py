@@ -13,7 +13,7 @@ from mosaik.discovery.wire import DepartureMessage
 from mosaik.primitives.ids import PeerId
 
 #: An update about one peer: its encoded signed entry, or its departure.
-Update = bytes | DepartureMessage
+type Update = bytes | DepartureMessage
 
 #: Minimum sustained rates. They are higher if the configured catalog size requires it.
 _ENTRIES_PER_SECOND: Final = 200.0

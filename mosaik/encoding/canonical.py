@@ -17,8 +17,8 @@ from msgspec import Raw, inspect
 from mosaik.encoding.records import DICTS, is_attrs_class, is_model
 from mosaik.encoding.type_info import type_info, walk
 
-_Encode = Callable[[Any], bytes]
-_Adapt = Callable[[Any], Any] | None
+type _Encode = Callable[[Any], bytes]
+type _Adapt = Callable[[Any], Any] | None
 
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 #: The size of a map's header by its first byte.

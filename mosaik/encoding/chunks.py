@@ -8,12 +8,10 @@ import struct
 import sys
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
-
-T = TypeVar("T")
 
 #: A chunk ends at this many items, or with the item that takes it to this many bytes.
 _CHUNK_ITEMS: Final = 2000
@@ -23,7 +21,7 @@ _ARRAY: Final = struct.Struct(">BH")
 _ARRAY_TAG: Final = 0xDC
 
 
-def drain(items: list[T]) -> Iterator[T]:
+def drain[T](items: list[T]) -> Iterator[T]:
     """Yield the items of a list while emptying it, so that they are freed in small steps."""
     items.reverse()
     while items:

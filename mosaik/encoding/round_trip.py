@@ -33,7 +33,7 @@ _ANY: Final = inspect.AnyType()
 _ARRAYS: Final = (list, tuple, set, frozenset, deque)
 _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)
 #: A child of a value: its path step, its value as sent and as received, and its declared type.
-_Part = tuple[str, Any, Any, inspect.Type]
+type _Part = tuple[str, Any, Any, inspect.Type]
 
 
 def hides_changes(part: inspect.Type) -> bool:

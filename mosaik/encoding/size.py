@@ -47,7 +47,7 @@ _ATOMS_PER_STEP: Final = 32
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 #: Returns the parts that the encoding of a value has, or the size of a value without parts.
-PartsOf = Callable[[Any], Sequence[Any] | int]
+type PartsOf = Callable[[Any], Sequence[Any] | int]
 
 
 def too_large(what: str, size: int, limit: float, remedy: str = "") -> FrameTooLarge:

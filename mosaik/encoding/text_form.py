@@ -41,7 +41,7 @@ from mosaik.encoding.text_classes import (
 _NATIVE: Final = (date, datetime, time, timedelta, UUID, Decimal, str, bytes, bytearray)
 SECRET_LABEL: Final = f"{SECRET}:"
 
-ClockWriter = Callable[[datetime | time], str]
+type ClockWriter = Callable[[datetime | time], str]
 
 
 def is_textual(member: Any) -> bool:

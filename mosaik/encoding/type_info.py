@@ -7,7 +7,7 @@ that it does not support; see `mosaik.encoding.wire_type`. The functions that ta
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache, wraps
-from typing import Any, Final, TypeVar, get_origin
+from typing import Any, Final, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -25,8 +25,6 @@ from mosaik.encoding.wire_type import (
     wire_type,
 )
 
-T = TypeVar("T")
-
 Record = inspect.StructType | inspect.DataclassType | inspect.NamedTupleType | inspect.TypedDictType
 #: Types that can hold any value.
 _UNTYPED: Final = (inspect.AnyType, inspect.RawType, inspect.CustomType, inspect.ExtType)
@@ -42,7 +40,7 @@ _UNHASHABLE: Final = (
 )
 
 
-def cached_by_type(analyse: Callable[[Any], T]) -> Callable[[Any], T]:
+def cached_by_type[T](analyse: Callable[[Any], T]) -> Callable[[Any], T]:
     """Decorate a function that analyses a type, so that its result is cached for each type.
 
     An analysis takes milliseconds, and many groups have the same types.

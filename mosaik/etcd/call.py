@@ -262,4 +262,4 @@ class Call(ABC):
         self.hold(-size)
 
 
-Serve = Callable[[Call], Awaitable[None]]
+type Serve = Callable[[Call], Awaitable[None]]

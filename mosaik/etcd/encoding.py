@@ -14,7 +14,7 @@ from google.protobuf.json_format import MessageToDict
 
 from mosaik.etcd.messages import Message, pb
 
-Fields = dict[str, Any]
+type Fields = dict[str, Any]
 
 
 class Steps(NamedTuple):

@@ -1,17 +1,15 @@
 """Awaitable conditions on the state of a group; see `Group.when`."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
 from mosaik.protocol.calls.results import Pending, Watch
 from mosaik.replica.state import GroupState
 
-P = TypeVar("P", Index, Cursor)
 
-
-class _Watcher(Generic[P]):
+class _Watcher[P: (Index, Cursor)]:
     """Waits for changes of a position, which is this node's applied index or the end of its log.
 
     A change is measured against the position at the time of the call.

@@ -51,7 +51,7 @@ _MAX_VOLUMES: Final = 100
 _ROLES: Final = ("follower", "pre-candidate", "candidate", "leader")
 
 #: The value of a metric for each combination of its labels.
-_Samples = Iterable[tuple[Sequence[str], float]]
+type _Samples = Iterable[tuple[Sequence[str], float]]
 
 #: The gauges with only a ``group`` label: their help and their value. None omits the series.
 _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | None]]]] = {

@@ -10,7 +10,7 @@ part of the log format.
 """
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 from uuid import UUID
 
 from blake3 import blake3
@@ -18,9 +18,9 @@ from blake3 import blake3
 from mosaik.errors import InvalidIdempotencyKey
 from mosaik.primitives.session_header import KEY_SIZE, NO_SCOPE, SCOPE_SIZE
 
-_Part: TypeAlias = str | int | UUID
+type _Part = str | int | UUID
 #: A key, or a scope and a key.
-IdempotencyKey: TypeAlias = _Part | tuple[_Part, _Part]
+type IdempotencyKey = _Part | tuple[_Part, _Part]
 
 #: Limit: An idempotency key, or its scope
 #: Value: {_MAX_LENGTH} characters

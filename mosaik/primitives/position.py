@@ -2,13 +2,11 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count, repeat
-from typing import Annotated, Any, Final, Generic, NamedTuple, NoReturn, Self, TypeVar
+from typing import Annotated, Any, Final, NamedTuple, NoReturn, Self
 
 import msgspec
 
 __all__ = ["Applied", "Cursor", "Index", "IndexRange", "Term"]
-
-R = TypeVar("R")
 
 
 #: The largest term, index or round accepted from a peer. Its successor still fits every store and
@@ -26,7 +24,7 @@ class Term(int):
     """A Raft term. Nodes start in term 0, and the first election is for term 1 (thesis §3.3)."""
 
 
-class Applied(Index, Generic[R]):
+class Applied[R](Index):
     """The log index at which a command was applied, with the state machine's result.
 
     It has no truth value, because ``if await group.execute(...)`` would hold for a result of False too.

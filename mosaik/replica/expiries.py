@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import islice
 from math import inf
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,9 +26,6 @@ from mosaik.replica.bonds.bond import Bonds
 from mosaik.replica.node import HostNode
 from mosaik.tickets.refresh import parse_token
 from mosaik.tickets.validator import TicketValidator, valid_until
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 #: Limit: The life of a ticket, a credential or a certificate
 #: Value: Its own end date
@@ -164,7 +161,7 @@ class Expiries:
         return None
 
 
-def _remember(table: dict[K, V], key: K, value: V) -> None:
+def _remember[K, V](table: dict[K, V], key: K, value: V) -> None:
     table.pop(key, None)
     table[key] = value
     if len(table) > _MAX_REMEMBERED:

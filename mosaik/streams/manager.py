@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 from types import UnionType
-from typing import Final, TypeVar
+from typing import Final
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.validation import check_name
@@ -22,8 +22,6 @@ from mosaik.streams.settings import Settings
 from mosaik.streams.stats import StreamStats
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport import CloseReason, Link
-
-T = TypeVar("T")
 
 #: The default buffer of a consumer, for each producer.
 _CONSUMER_ITEMS: Final = 8192
@@ -47,7 +45,7 @@ class Streams:
         self._unsubscribe = discovery.subscribe(node.on_peer_changed)
         node.spawn(node.loopback.start(self.accept))
 
-    def produce(
+    def produce[T](
         self,
         of: type[T] | UnionType,
         *,
@@ -70,7 +68,7 @@ class Streams:
         """
         return self.producer(of, name=name, key=key, public=public).build()
 
-    def consume(
+    def consume[T](
         self,
         of: type[T] | UnionType,
         *,
@@ -91,7 +89,7 @@ class Streams:
         """
         return self.consumer(of, name=name, key=key, public=public).build()
 
-    def producer(
+    def producer[T](
         self,
         of: type[T] | UnionType,
         *,
@@ -102,7 +100,7 @@ class Streams:
         """Start building a producer with other settings. The arguments are those of `produce`."""
         return ProducerBuilder(self._node, self._settings(of, name, key, public))
 
-    def consumer(
+    def consumer[T](
         self,
         of: type[T] | UnionType,
         *,

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack, ExitStack
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from mosaik.config import Config
 from mosaik.groups import ConsensusConfig, Group, GroupKey
@@ -12,14 +12,11 @@ from mosaik.state_machine.protocol.state_machine import StateMachine
 if TYPE_CHECKING:
     from mosaik import blocking
 
-C = TypeVar("C")
-Q = TypeVar("Q")
-R = TypeVar("R")
 
 _ALONE: Final = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, election_timeout_jitter=0)
 
 
-class MemoryGroup(Generic[C, Q, R]):
+class MemoryGroup[C, Q, R]:
     """A context manager that gives a new group of one member, in memory and online.
 
     `async with` gives a `mosaik.Group`, and `with` a `mosaik.blocking.Group`. Either can stand in for

@@ -14,7 +14,7 @@ from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import NotRunning, RequestFailed
 from mosaik.testing.report.timeline import begin_call
 
-_Target = ClusterNode | Group[Any, Any, Any] | Client[Any, Any, Any]
+type _Target = ClusterNode | Group[Any, Any, Any] | Client[Any, Any, Any]
 
 
 @dataclass(frozen=True)

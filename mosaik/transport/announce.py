@@ -26,7 +26,7 @@ from typing import Final
 from mosaik._system.interfaces import interface_addresses
 from mosaik.transport.address import HostPort, accepted_versions, parse_ip
 
-_Ip = IPv4Address | IPv6Address
+type _Ip = IPv4Address | IPv6Address
 
 #: Maximum number of announced addresses. A peer entry can hold 16.
 _MAX_ADDRESSES: Final = 8

@@ -1,7 +1,7 @@
 """`GroupHandle`, the type of a handle that may be a `Group` or a `Client`."""
 
 from collections.abc import AsyncIterable, Callable, Iterable, Sequence
-from typing import Any, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 from mosaik._util.validation import Seconds
 from mosaik.coordination.target import Target
@@ -12,13 +12,8 @@ from mosaik.primitives.position import Applied
 from mosaik.protocol.calls.results import AppliedRange, Consistency, Pending, QueryResultAt
 from mosaik.state_machine.protocol.calls import Returning
 
-C_contra = TypeVar("C_contra", contravariant=True)
-Q_contra = TypeVar("Q_contra", contravariant=True)
-R = TypeVar("R")
-T = TypeVar("T")
 
-
-class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
+class GroupHandle[C, Q, R](Target, Protocol):
     """The methods that `Group` and `Client` have in common; see those classes for their documentation.
 
     `KV`, `Lock` and `watch` accept any `GroupHandle`.
@@ -35,9 +30,9 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         ...
 
     @overload
-    def execute(
+    def execute[T](
         self,
-        command: Returning[C_contra, T],
+        command: Returning[C, T],
         *,
         timeout: Seconds | None = ...,
         idempotency_key: IdempotencyKey | None = ...,
@@ -45,7 +40,7 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
     @overload
     def execute(
         self,
-        command: C_contra,
+        command: C,
         *,
         timeout: Seconds | None = ...,
         idempotency_key: IdempotencyKey | None = ...,
@@ -61,12 +56,12 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         ...
 
     @overload
-    def execute_many(
-        self, commands: Sequence[Returning[C_contra, T]], *, timeout: Seconds | None = ...
+    def execute_many[T](
+        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
     ) -> Pending[AppliedRange[T]]: ...
     @overload
     def execute_many(
-        self, commands: Sequence[C_contra], *, timeout: Seconds | None = ...
+        self, commands: Sequence[C], *, timeout: Seconds | None = ...
     ) -> Pending[AppliedRange[R]]: ...
     def execute_many(
         self, commands: Sequence[Any], *, timeout: Seconds | None = ...
@@ -76,7 +71,7 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
 
     async def execute_each(
         self,
-        commands: Iterable[C_contra] | AsyncIterable[C_contra],
+        commands: Iterable[C] | AsyncIterable[C],
         *,
         skip: int = ...,
         timeout: Seconds = ...,
@@ -87,16 +82,16 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         ...
 
     @overload
-    def query(
+    def query[T](
         self,
-        query: Returning[Q_contra, T],
+        query: Returning[Q, T],
         consistency: Consistency = ...,
         *,
         timeout: Seconds | None = ...,
     ) -> Pending[T]: ...
     @overload
     def query(
-        self, query: Q_contra, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
     ) -> Pending[R]: ...
     def query(
         self, query: Any, consistency: Consistency = ..., *, timeout: Seconds | None = ...
@@ -105,16 +100,16 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         ...
 
     @overload
-    def query_at(
+    def query_at[T](
         self,
-        query: Returning[Q_contra, T],
+        query: Returning[Q, T],
         consistency: Consistency = ...,
         *,
         timeout: Seconds | None = ...,
     ) -> Pending[QueryResultAt[T]]: ...
     @overload
     def query_at(
-        self, query: Q_contra, consistency: Consistency = ..., *, timeout: Seconds | None = ...
+        self, query: Q, consistency: Consistency = ..., *, timeout: Seconds | None = ...
     ) -> Pending[QueryResultAt[R]]: ...
     def query_at(
         self, query: Any, consistency: Consistency = ..., *, timeout: Seconds | None = ...

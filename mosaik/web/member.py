@@ -5,7 +5,6 @@ import os
 import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
-from typing import Generic, TypeVar
 
 from mosaik._util.secret_file import holds_credential
 from mosaik.client import Client
@@ -23,12 +22,8 @@ from mosaik.network import Network
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.web.handle import GroupHandle
 
-C = TypeVar("C")
-Q = TypeVar("Q")
-R = TypeVar("R")
 
-
-class Member(Generic[C, Q, R]):
+class Member[C, Q, R]:
     """Gives an application the configured `[group]`: `FastAPI(lifespan=member.lifespan)`.
 
     If `key_file` holds a credential, it connects as a client with that credential. Under

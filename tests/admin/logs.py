@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, WriteBatch
@@ -13,7 +13,6 @@ from mosaik.storage.backup.checked import check_backup
 from mosaik.storage.backup.format import BackupHeader
 from tests.storage.support import OTHER, PEER, entries, identity
 
-T = TypeVar("T")
 IDENTITY = identity(speed="1")
 CLUSTER_ID = b"h" * 32
 ME = Replica(PEER, b"first store id..", 3)
@@ -49,7 +48,7 @@ def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
     return log
 
 
-async def run_inline(work: Callable[[], T]) -> T:
+async def run_inline[T](work: Callable[[], T]) -> T:
     return work()
 
 

@@ -40,7 +40,7 @@ from mosaik.storage.backup.format import (
     stream_backup,
     truncate_header,
 )
-from tests.admin.logs import CLUSTER_ID, HEADER, IDENTITY, ME, OTHERS, T, bootstrapped, run_inline
+from tests.admin.logs import CLUSTER_ID, HEADER, IDENTITY, ME, OTHERS, bootstrapped, run_inline
 from tests.storage.support import OTHER, PEER, entries, identity
 
 NO_FILES = SnapshotFiles("memory")
@@ -237,7 +237,7 @@ async def test_failed_backup_overwrites_nothing_and_leaves_no_file(
         await make_backup(source, path)
     path.unlink()
 
-    async def pruned(work: Callable[[], T]) -> T:
+    async def pruned[T](work: Callable[[], T]) -> T:
         log.prune_prefix(900)
         return work()
 

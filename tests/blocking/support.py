@@ -5,22 +5,20 @@ They do not use `members`, because the blocking `Network` and its builder are pa
 
 import time
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mosaik import ConsensusConfig, GroupKey
 from mosaik.blocking import Client, Group, Network
 from mosaik.blocking.handle import unwrap
 from mosaik.machines import StateMachine
 
-C = TypeVar("C")
-Q = TypeVar("Q")
-R = TypeVar("R")
-
 KEY: Final = GroupKey(b"k" * 32)
 ALONE: Final = ConsensusConfig(bootstrap_delay=0.01, bootstrap_expect=1)
 
 
-def join(network: Network, key: GroupKey, machine: StateMachine[C, Q, R]) -> Group[C, Q, R]:
+def join[C, Q, R](
+    network: Network, key: GroupKey, machine: StateMachine[C, Q, R]
+) -> Group[C, Q, R]:
     stage = network.groups().with_key(key).with_consensus_config(ALONE)
     group = stage.with_state_machine(machine).with_log_storage("memory").join()
     group.when(timeout=20).online()

@@ -17,13 +17,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import cycle
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mosaik.testing import Cluster
 from tests.campaigns.faults import Fault
 from tests.campaigns.group import CampaignGroup
 
-T = TypeVar("T")
 Caller = Callable[[], Awaitable[object]]
 
 FAST: Final[Mapping[str, Any]] = {
@@ -70,7 +69,7 @@ class Campaign:
         """Return True if the run asks for no more of a workload that has had so many faults."""
         return self.faults is not None and faults >= self.faults and self.elapsed >= self.seconds
 
-    def in_turn(self, faults: Sequence[T]) -> Iterator[T]:
+    def in_turn[T](self, faults: Sequence[T]) -> Iterator[T]:
         """Repeat a workload's faults for the length of the run."""
         least = len(faults) if self.faults is None else self.faults
         for number, fault in enumerate(cycle(faults)):

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from mosaik import Client, Digest
 from mosaik.machines import Counter, StateMachine
@@ -16,7 +16,6 @@ from tests.simulation.world.node import GROUP_KEY, NETWORK_ID, SimNode
 from tests.simulation.world.patches import EPOCH_MS
 from tests.support.probes import applier_of
 
-T = TypeVar("T")
 AnyClient = Client[Any, Any, Any]
 MachineFactory = Callable[[], StateMachine[Any, Any, Any]]
 
@@ -44,14 +43,14 @@ class ClientProcess:
             **options,
         )
 
-    def start(self, work: Callable[[AnyClient], Awaitable[T]]) -> asyncio.Task[T]:
+    def start[T](self, work: Callable[[AnyClient], Awaitable[T]]) -> asyncio.Task[T]:
         async def run() -> T:
             return await work(self.client)
 
         with self.loop.as_running():
             return self.loop.create_task(run())
 
-    def run(self, work: Callable[[AnyClient], Awaitable[T]]) -> T:
+    def run[T](self, work: Callable[[AnyClient], Awaitable[T]]) -> T:
         return self.cluster.finish(self.start(work))
 
     def cut_off(self, *nodes: SimNode) -> Callable[[], None]:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from mosaik.machines import KeyValue, StateMachine
@@ -14,8 +14,6 @@ from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
 from tests.support.members import AnyGroup
-
-T = TypeVar("T")
 
 
 class Cluster:
@@ -50,7 +48,7 @@ class Cluster:
         assert node.loop is not None
         return node.loop
 
-    def start(self, node: SimNode, work: Awaitable[T]) -> asyncio.Task[T]:
+    def start[T](self, node: SimNode, work: Awaitable[T]) -> asyncio.Task[T]:
         """Start a task in a node's process."""
 
         async def run() -> T:
@@ -59,12 +57,12 @@ class Cluster:
         with self.loop(node).as_running():
             return self.loop(node).create_task(run())
 
-    def finish(self, task: asyncio.Task[T]) -> T:
+    def finish[T](self, task: asyncio.Task[T]) -> T:
         """Advance time until a task is done, and return its result."""
         self.run_until(task.done)
         return task.result()
 
-    def run(self, node: SimNode, work: Awaitable[T]) -> T:
+    def run[T](self, node: SimNode, work: Awaitable[T]) -> T:
         return self.finish(self.start(node, work))
 
     def submit(

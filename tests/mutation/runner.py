@@ -21,15 +21,13 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from types import FunctionType
-from typing import Final, TypeVar
+from typing import Final
 
 import coverage
 import pytest
 from _pytest.runner import runtestprotocol
 
 from tests.mutation.mutations import Mutation
-
-T = TypeVar("T")
 
 #: A check may take this many times its recorded CPU time, and one second more.
 SLOWDOWN: Final = 3
@@ -50,7 +48,7 @@ class Check:
     lines: dict[Path, set[int]]
 
 
-def in_child(function: Callable[[], T]) -> T:
+def in_child[T](function: Callable[[], T]) -> T:
     """Return the result of a function in a forked process.
 
     Raises:

@@ -35,7 +35,7 @@ from mosaik.storage.url import StorageURL
 Text = Annotated[str, msgspec.Meta(max_length=8192)]
 Hex = Annotated[str, msgspec.Meta(max_length=128, pattern="^([0-9a-f][0-9a-f])*$")]
 #: A replica id as a plan has it: peer id in hex, store id in hex, and incarnation.
-ReplicaId = tuple[str, str, int]
+type ReplicaId = tuple[str, str, int]
 #: The problem of a log whose replica still counts towards the quorum.
 FENCED = "it is fenced: its state differed from the majority's"
 

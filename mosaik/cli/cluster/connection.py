@@ -34,7 +34,7 @@ from mosaik.errors import (
 from mosaik.protocol.identity.credential import Credential
 
 #: A command's body. It takes the connection and its own options, and may return an exit status.
-Body = Callable[..., Awaitable[int | None]]
+type Body = Callable[..., Awaitable[int | None]]
 
 
 class Exit(IntEnum):

@@ -40,7 +40,7 @@ _WATCH_INTERVAL: Final = 1.0
 _WAIT_INTERVAL: Final = 0.25
 _MIB: Final = 1 << 20
 
-_OtherGroups = Mapping[str, Callable[[], Settings]]
+type _OtherGroups = Mapping[str, Callable[[], Settings]]
 
 
 @click.command()

@@ -26,7 +26,7 @@ from mosaik.cli.output import (
 )
 from mosaik.encoding.digest import describe_group
 
-_Fields = list[tuple[str, object]]
+type _Fields = list[tuple[str, object]]
 
 
 @click.command()

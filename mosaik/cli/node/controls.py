@@ -24,7 +24,7 @@ _logger: Final = get_logger("mosaik.node")
 _SCAN_INTERVAL: Final = 30.0
 
 #: Reloads the keys and tickets, and returns a message for each that could not be reloaded.
-ReloadKeys = Callable[[], Awaitable[list[str]]]
+type ReloadKeys = Callable[[], Awaitable[list[str]]]
 
 
 class Controls:

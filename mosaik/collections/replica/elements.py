@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from types import UnionType
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 from msgspec import inspect, msgpack
 
@@ -20,10 +20,8 @@ from mosaik.encoding.type_info import find_unhashable, type_info, walk
 from mosaik.errors import CodecError, ConfigError, InvalidRequest
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
 
-T = TypeVar("T")
-
 #: A class, a generic alias such as ``list[int]``, or a union.
-TypeOf: TypeAlias = type[T] | UnionType
+type TypeOf[T] = type[T] | UnionType
 
 #: Types whose values have one encoding and always survive a round trip.
 _PLAIN: Final = (str, bytes, int)
@@ -49,7 +47,7 @@ def one_write[E](items: Iterable[E], size_of: Callable[[Any], int] = _size_of_ro
     return collected
 
 
-class Elements(Generic[T]):
+class Elements[T]:
     """Encodes and decodes a collection's values. Equal values get equal bytes in every process.
 
     `shape` describes the encoding. It goes into the group's id, so only nodes with the same types share a
@@ -113,7 +111,7 @@ class Elements(Generic[T]):
             return b""
 
 
-class Keys(Elements[T]):
+class Keys[T](Elements[T]):
     """The codec of a collection's keys, whose type must be hashable by value.
 
     `flaw` says why no new collection may have such keys, or is empty.
@@ -134,7 +132,7 @@ class Keys(Elements[T]):
             )
 
 
-class Priorities(Elements[T]):
+class Priorities[T](Elements[T]):
     """The codec of a queue's priorities, which must have a total order."""
 
     def __init__(self, of: TypeOf[T]) -> None:

@@ -17,7 +17,7 @@ import asyncio
 import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, ClassVar, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -32,8 +32,6 @@ from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, St
 #: The result of any command. Sessions store results in snapshots, so the type must be complete.
 Result = bool | int | bytes | tuple[bytes, ...] | None
 
-S = TypeVar("S", bound="Contents")
-R_co = TypeVar("R_co", covariant=True)
 
 #: The header of a snapshot: `Contents.version`, `Contents.origin`, `Contents.arrivals` and the length.
 _header_codec: Final[Codec[tuple[int, int, int, int]]] = PlainCodec(tuple[int, int, int, int])
@@ -71,18 +69,18 @@ class Contents(ABC):
         """Drop the items in steps, so that other threads can run meanwhile."""
 
 
-class Write(msgspec.Struct, Generic[R_co], frozen=True, array_like=True):
-    """The base class of the commands that change a collection. `R_co` is the type of the result.
+class Write[R](msgspec.Struct, frozen=True, array_like=True):
+    """The base class of the commands that change a collection. `R` is the type of the result.
 
     A subclass's msgspec tag and the order of its fields are part of the log format.
     """
 
-    def apply(self, contents: Any, /) -> R_co:
+    def apply(self, contents: Any, /) -> R:
         """Change the contents and return the result."""
         raise NotImplementedError
 
 
-class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
+class CollectionMachine[S: Contents](StateMachine[Write[Result], None, Result]):
     """The state machine that applies commands to one collection's `Contents`.
 
     Its only query is the value None, which returns the version of the contents. `create` returns empty

@@ -8,7 +8,7 @@ from mosaik.errors import InvalidRequest
 from mosaik.machines.key_value.ranges import Page
 from mosaik.state_machine.protocol.events import Item
 
-Reason = Literal[
+type Reason = Literal[
     "compacted",
     "future_revision",
     "lease_not_found",

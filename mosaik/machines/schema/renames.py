@@ -7,7 +7,6 @@ neither shares a union with another class. Its fields prove nothing, because `De
 """
 
 from collections.abc import Iterator, Mapping
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -34,10 +33,8 @@ from mosaik.machines.schema.model import (
 from mosaik.machines.schema.subtyping import matching_positions
 from mosaik.machines.schema.wire import renamed_slots
 
-T = TypeVar("T")
-
 #: The new tag of each renamed class, by its old one.
-Renames = Mapping[str, str]
+type Renames = Mapping[str, str]
 
 
 def find_renames(old: Schema, new: Schema, history: History) -> Renames:
@@ -123,7 +120,7 @@ def _classes_at_one_position(old: Schema, new: Schema, roles: Role) -> Iterator[
                     yield one, other
 
 
-def renamed_keys(by_tag: Mapping[str, T], renames: Renames) -> dict[str, T]:
+def renamed_keys[T](by_tag: Mapping[str, T], renames: Renames) -> dict[str, T]:
     """Return a copy of a mapping by classes' stored names, with the renames applied to its keys."""
     return {renames.get(tag, tag): each for tag, each in by_tag.items()}
 

@@ -6,14 +6,11 @@ apply a command twice. The code that knows better says so.
 
 from collections.abc import Generator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from mosaik.errors import ClusterLost, GroupTerminated
 
-E = TypeVar("E", bound=ClusterLost | GroupTerminated)
 
-
-def without_effect(error: E) -> E:
+def without_effect[E: ClusterLost | GroupTerminated](error: E) -> E:
     """Mark and return the error of a query, of a wait, or of a command that was never sent."""
     error.is_in_doubt = False
     return error

@@ -18,7 +18,6 @@ from mosaik.primitives.position import Index, IndexRange
 from mosaik.state_machine.values.result_codec import NO_OUTCOME, is_error
 
 R = TypeVar("R")
-T = TypeVar("T")
 
 _NOT_RESULTS: Final = (*ERROR_RESULTS, ResultUnavailable, OutcomeUnknown)
 
@@ -52,7 +51,7 @@ class Consistency(StrEnum):
     STRONG = "strong"
 
 
-class AppliedRange(IndexRange, Generic[R]):
+class AppliedRange[R](IndexRange):
     """The result of ``execute_many``: a range of log indices and the state machine's results.
 
     A `Group`'s batch of up to 512 commands and 512 KiB occupies consecutive indices. A larger batch is
@@ -98,7 +97,7 @@ class QueryResultAt(Generic[R]):
         raise TypeError("what query_at() returns is neither true nor false. Test its .result")
 
 
-class Pending(asyncio.Future[T], Coroutine[Any, Any, T]):
+class Pending[T](asyncio.Future[T], Coroutine[Any, Any, T]):
     """The awaitable result of an operation that has already started.
 
     Awaiting it only waits. Dropping it does not stop the operation, and cancelling it stops only a query. If
@@ -209,7 +208,7 @@ def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[An
     pending.set_exception(error)
 
 
-class Watch(Generic[T]):
+class Watch[T]:
     """A value, and the futures that wait for it to satisfy a predicate."""
 
     __slots__ = ("_make_error", "_prune_at", "_waiters", "value")
@@ -267,7 +266,7 @@ class Watch(Generic[T]):
                 _fail(pending, error())
 
 
-def _fail(pending: Pending[T], error: MosaikError) -> None:
+def _fail[T](pending: Pending[T], error: MosaikError) -> None:
     pending.set_exception(error)
     # Retrieve the exception, so that asyncio does not log it for a future that is never awaited.
     pending.exception()

@@ -14,7 +14,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 from msgspec import Meta
 
@@ -28,8 +28,6 @@ from mosaik.protocol.calls.unawaited import Observer
 from mosaik.state_machine.protocol.calls import name_of
 from mosaik.state_machine.protocol.internals import internals_of
 from mosaik.state_machine.protocol.state_machine import StateMachine
-
-T = TypeVar("T")
 
 #: The most contexts in a table, which then holds about 12 MiB at most.
 #: Limit: The traced commands on one member that are on their way to the leader
@@ -72,7 +70,7 @@ def trace_call(
     return pending
 
 
-def trace_blocking_query(
+def trace_blocking_query[T](
     machine: StateMachine[Any, Any, Any], query: object, run: Callable[[], T]
 ) -> T:
     """Call ``run``, which performs a query synchronously, inside a tracing span, and return its result."""

@@ -5,7 +5,7 @@ The fields are encoded by position, and the tag identifies the class on the wire
 These are only the messages, which an operator loads without a replica. `handlers` carries them out.
 """
 
-from typing import Annotated, ClassVar, Final, Literal, Protocol, TypeVar
+from typing import Annotated, ClassVar, Final, Literal, Protocol
 
 import msgspec
 
@@ -18,7 +18,6 @@ from mosaik.protocol.reports.tasks import TaskFilter
 #: The most conditions of a search. A member tests each on every row.
 MAX_CONDITIONS: Final = 64
 
-T = TypeVar("T")
 _Code = Annotated[str, msgspec.Meta(max_length=64)]
 
 
@@ -308,6 +307,6 @@ Operation = ForCredentials | Revoke | FinishKeyRotation
 class Perform(Protocol):
     """A function that carries out an operation: on a `Group`'s own node, or on an `Operator`'s member."""
 
-    async def __call__(self, operation: Operation, result: type[T], /) -> T:
+    async def __call__[T](self, operation: Operation, result: type[T], /) -> T:
         """Return the operation's result, which has the type ``result``."""
         ...

@@ -63,7 +63,7 @@ class Part:
 
 
 #: Takes a part, or returns False if it has no room. It is called while entries are being applied.
-Push = Callable[[Part], bool]
+type Push = Callable[[Part], bool]
 
 
 @dataclass(eq=False, slots=True)
@@ -81,7 +81,7 @@ class _Waiter:
 
 
 #: Ordered sets of waiters by the length of their prefix (None for a whole key), and then by prefix or key.
-_Index = dict[int | None, dict[str, dict[_Waiter, None]]]
+type _Index = dict[int | None, dict[str, dict[_Waiter, None]]]
 
 
 class _ScanBudget:

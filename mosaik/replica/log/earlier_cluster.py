@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from shlex import quote
-from typing import Final, TypeVar
+from typing import Final
 
 from mosaik._util.logging import get_logger
 from mosaik._util.pacing import Backoff
@@ -24,8 +24,7 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = get_logger("mosaik.groups")
 
-T = TypeVar("T")
-Search = Callable[[], Awaitable[UnexpectedStore | None]]
+type Search = Callable[[], Awaitable[UnexpectedStore | None]]
 
 #: Seconds for the first listing of a store. Each further attempt gets that much more.
 _LIST_TIMEOUT: Final = 10.0
@@ -97,7 +96,7 @@ async def search_in_turn(searches: Iterable[Search]) -> UnexpectedStore | None:
     return None
 
 
-async def list_until_answered(
+async def list_until_answered[T](
     config: GroupConfig,
     url: str,
     section: str,

@@ -26,7 +26,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.protocol.reports.activity import Activity
 from mosaik.storage.stacks import running_calls
 
-WriteOutcome = StorageError | None
+type WriteOutcome = StorageError | None
 
 #: Seconds before a write to a full disk is retried. The delay doubles up to the maximum.
 _MIN_BACKOFF: Final = 0.1

@@ -22,7 +22,7 @@ log = get_logger("mosaik.groups")
 #: Seconds between the checks for a stop, or a stalled store, while a snapshot is read.
 _POLL_INTERVAL: Final = 0.25
 
-_Fault = InvalidSnapshot | SnapshotUnavailable | StorageMismatch
+type _Fault = InvalidSnapshot | SnapshotUnavailable | StorageMismatch
 
 
 class _UnreadableSnapshot(Exception):

@@ -46,9 +46,9 @@ _SILENT_INTERVALS: Final = 4
 #: The size limit of a response. A gap is one segment, one large entry, or a few adjacent segments.
 _MAX_RESPONSE_BYTES: Final = 16 * SEGMENT_SIZE
 
-EntriesCallback = Callable[[Sequence[Entry[Any]]], None]
+type EntriesCallback = Callable[[Sequence[Entry[Any]]], None]
 #: Reads this node's log. It takes the first index, a limit in bytes, and a callback.
-RepairReader = Callable[[int, int, EntriesCallback], None]
+type RepairReader = Callable[[int, int, EntriesCallback], None]
 
 
 def has_intact_log(view: View) -> bool:

@@ -96,7 +96,7 @@ _RESULT_OVERHEAD: Final = 32
 _MAX_DROPPED: Final = 4096
 _SCALARS: Final = frozenset((type(None), bool, int, float))
 
-_Observer = Callable[[int, int, Sequence[Any]], None]
+type _Observer = Callable[[int, int, Sequence[Any]], None]
 #: An encoded result, or one of `_SCALARS` that MessagePack can hold.
 _Cached = bytes | bool | int | float | None
 

@@ -21,10 +21,10 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-CallKind = Literal["command", "query", "backfill"]
+type CallKind = Literal["command", "query", "backfill"]
 #: The time of a call, the bytes and the values of its arguments, the bytes that a command logs, and the
 #: bytes of the result that a client gets.
-LimitName = Literal["time", "bytes", "values", "changes", "result"]
+type LimitName = Literal["time", "bytes", "values", "changes", "result"]
 
 #: The part of a limit above which a call is recorded.
 NEAR: Final = 0.5
@@ -77,7 +77,7 @@ class _Count:
 
 
 #: By kind, method and limit, the latest last.
-_Counts = dict[tuple[str, str, str], _Count]
+type _Counts = dict[tuple[str, str, str], _Count]
 
 
 class CallHealth:

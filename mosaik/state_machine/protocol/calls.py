@@ -2,27 +2,24 @@
 
 import reprlib
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from mosaik.encoding.masking import declared, masked, masked_text
 from mosaik.state_machine.values.shortening import shortened, shortened_arguments
 
-C_co = TypeVar("C_co", covariant=True)
-R_co = TypeVar("R_co", covariant=True)
 
-
-class Returning(Protocol[C_co, R_co]):
-    """For type checkers: a value that is a `C_co` and also a `Command[R_co]` or `Query[R_co]`.
+class Returning[C, R](Protocol):
+    """For type checkers: a value that is a `C` and also a `Command[R]` or `Query[R]`.
 
     Python has no intersection types. With this protocol, one signature both checks that a request
     belongs to the machine and infers its result.
     """
 
-    def __types__(self) -> tuple[C_co, R_co]: ...
+    def __types__(self) -> tuple[C, R]: ...
 
 
-class Command(Generic[R_co]):
-    """A command whose result has the type `R_co`. Type checkers infer `execute`'s result from it.
+class Command[R]:
+    """A command whose result has the type `R`. Type checkers infer `execute`'s result from it.
 
     `@command` creates such classes. A struct of a plain `StateMachine` may derive from it too.
     """
@@ -31,11 +28,11 @@ class Command(Generic[R_co]):
 
     if TYPE_CHECKING:
 
-        def __types__(self) -> tuple[Self, R_co]: ...
+        def __types__(self) -> tuple[Self, R]: ...
 
 
-class Query(Generic[R_co]):
-    """A query whose result has the type `R_co`. Type checkers infer `query`'s result from it.
+class Query[R]:
+    """A query whose result has the type `R`. Type checkers infer `query`'s result from it.
 
     `@query` creates such classes. A struct of a plain `StateMachine` may derive from it too.
     """
@@ -44,7 +41,7 @@ class Query(Generic[R_co]):
 
     if TYPE_CHECKING:
 
-        def __types__(self) -> tuple[Self, R_co]: ...
+        def __types__(self) -> tuple[Self, R]: ...
 
 
 def describe_misuse(request: object, expected: type) -> str:

@@ -2,16 +2,14 @@
 
 from collections.abc import Callable, Iterable
 from inspect import isfunction
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mosaik.errors import ConfigError
-
-F = TypeVar("F", bound=Callable[[Any], Iterable[bytes]])
 
 _MARK: Final = "_mosaik_copies_state"
 
 
-def copies_state(snapshot: F) -> F:
+def copies_state[F: Callable[[Any], Iterable[bytes]]](snapshot: F) -> F:
     """Declare that a `StateMachine.snapshot` method copies the state before it yields its first chunk.
 
     Commands then continue while a thread takes the other chunks, and each chunk is taken only when the

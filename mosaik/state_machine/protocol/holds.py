@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from math import inf
 from operator import attrgetter
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 #: Seconds within which a reader that keeps up takes its next step.
 HOLD_SECONDS: Final = 10.0
@@ -56,8 +56,7 @@ class _Event(_Item, Protocol):
     def previous(self) -> _Item | None: ...
 
 
-E = TypeVar("E", bound=_Event)
-_Name = tuple[str | None, str]
+type _Name = tuple[str | None, str]
 _revision_of: Final = attrgetter("revision")
 
 
@@ -101,7 +100,7 @@ class _Track:
     start: int = 0
 
 
-class Holds(Generic[E]):
+class Holds[E: _Event]:
     """Keeps the events that an `EventHistory` drops, for as long as slow readers still need them.
 
     ``clock`` returns seconds.

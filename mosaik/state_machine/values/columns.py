@@ -38,7 +38,7 @@ _MAX_PARTS: Final = 128
 #: The most that the texts of a column have on average. It bounds the memory if many values share one.
 _MAX_TEXT_BYTES: Final = 512
 
-_Column = Sequence[Any]
+type _Column = Sequence[Any]
 #: What a column that was split stands for in the tokens of each value.
 _ATOM, _HEADER, _RUN, _UTC_TIME = range(4)
 #: The tokens of `UTC`: two headers, and the three parts of its offset.

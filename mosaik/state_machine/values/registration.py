@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from inspect import isclass
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from mosaik.encoding.records import FROZEN_DICTS
 from mosaik.encoding.registered import CONVERTERS, Converter
@@ -11,10 +11,8 @@ from mosaik.encoding.text_classes import is_text_class
 from mosaik.errors import CodecError, ConfigError
 from mosaik.state_machine.values.shapes import ATOMS, STANDARD, shape_of
 
-T = TypeVar("T")
 
-
-def register_type(
+def register_type[T](
     cls: type[T], *, encode: Callable[[T], bytes], decode: Callable[[bytes], T]
 ) -> None:
     """Allow the instances of a class in state, results, arguments and events.

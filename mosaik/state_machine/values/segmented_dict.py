@@ -15,11 +15,7 @@ write to each of them afterwards replaces that segment with a copy.
 from collections import defaultdict
 from collections.abc import Iterator, MutableMapping
 from itertools import chain
-from typing import Any, Final, TypeVar, overload
-
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
+from typing import Any, Final, overload
 
 #: The most keys in a segment: as many as fit a hash table of 8,192 slots. Copying it takes under 1 ms.
 _SEGMENT_KEYS: Final = 5461
@@ -27,7 +23,7 @@ _SEGMENT_KEYS: Final = 5461
 _INDEX_PARTS: Final = 251
 
 
-class SegmentedDict(MutableMapping[K, V]):
+class SegmentedDict[K, V](MutableMapping[K, V]):
     """A mapping in insertion order that is split into small dicts (segments), so that no step is slow.
 
     `frozen_items` takes a point-in-time view of the items without copying them.
@@ -75,7 +71,7 @@ class SegmentedDict(MutableMapping[K, V]):
     @overload
     def get(self, key: K, /) -> V | None: ...
     @overload
-    def get(self, key: K, /, default: V | T) -> V | T: ...
+    def get[T](self, key: K, /, default: V | T) -> V | T: ...
     def get(self, key: K, /, default: Any = None) -> Any:
         """Return the value of a key, or ``default``. The inherited method takes twice as long."""
         number = self._index[hash(key) % _INDEX_PARTS].get(key)
@@ -144,7 +140,7 @@ class SegmentedDict(MutableMapping[K, V]):
         return repr(self.copy())
 
 
-def _drain(segments: list[dict[K, V]]) -> Iterator[tuple[K, V]]:
+def _drain[K, V](segments: list[dict[K, V]]) -> Iterator[tuple[K, V]]:
     """Yield the items of a list of dicts, last dict first, and remove each dict so that it can be freed."""
     while segments:
         yield from segments.pop().items()

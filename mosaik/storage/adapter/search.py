@@ -15,15 +15,15 @@ says about its length.
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from mosaik.primitives.entry import HEADER_SIZE
 from mosaik.storage.engine import SEGMENT_SIZE
 
 #: `Storage.read`, with the values by their store index.
-Read: TypeAlias = Callable[[int, int], dict[int, bytes]]
+type Read = Callable[[int, int], dict[int, bytes]]
 #: The log index of a segment's first entry, and the segment.
-_Pair: TypeAlias = tuple[int, bytes]
+type _Pair = tuple[int, bytes]
 
 #: No segment has more entries.
 _SPAN: Final = SEGMENT_SIZE // HEADER_SIZE

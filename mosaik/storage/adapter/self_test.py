@@ -8,14 +8,14 @@ for years, so it fails the conformance kit, but not the join.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from mosaik.errors import StorageUnavailable
 from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
 from mosaik.storage.transient import is_transient
 
 #: Writes one batch with these ranges to delete and these entries, and returns its state record.
-BatchWriter: TypeAlias = Callable[[Sequence[tuple[int, int]], Sequence[tuple[int, bytes]]], bytes]
+type BatchWriter = Callable[[Sequence[tuple[int, int]], Sequence[tuple[int, bytes]]], bytes]
 
 #: Neighbours that swap places as decimal text, as hexadecimal text, and as little-endian bytes. Index 1
 #: stays free: an entry there reveals a store that has lost its state record.

@@ -5,12 +5,12 @@ decreases, so a point includes a prefix of the log.
 """
 
 from datetime import UTC, datetime, timedelta
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from mosaik.errors import ConfigError, NotRetained
 
 #: A log index, or a time with a time zone.
-Point: TypeAlias = int | datetime
+type Point = int | datetime
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)

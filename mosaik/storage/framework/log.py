@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import Corruption, Entry
@@ -13,8 +13,6 @@ from mosaik.primitives.run import Entries
 from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.framework.format import segments
 from mosaik.storage.framework.state import LogSlot, term_at
-
-C = TypeVar("C")
 
 
 class LogHost(Protocol):
@@ -35,7 +33,7 @@ class LogHost(Protocol):
     def delete_log(self, slot: LogSlot) -> None: ...
 
 
-class GroupLog(Generic[C]):
+class GroupLog[C]:
     """The Raft log of one group on one node, with the node's term and vote. `Store.log` returns it.
 
     Methods that read entries raise `CorruptEntry` if an acknowledged entry differs from what was

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -17,8 +17,6 @@ from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.framework.log import GroupLog
 from mosaik.storage.framework.store import EngineStore
 from mosaik.storage.options import keywords_of
-
-C = TypeVar("C")
 
 
 class _PoolEntry:
@@ -143,7 +141,7 @@ class Store:
     @overload
     def log(self, identity: LogIdentity, decode: None = None) -> GroupLog[Any]: ...
     @overload
-    def log(self, identity: LogIdentity, decode: Callable[[bytes], C]) -> GroupLog[C]: ...
+    def log[C](self, identity: LogIdentity, decode: Callable[[bytes], C]) -> GroupLog[C]: ...
     def log(
         self, identity: LogIdentity, decode: Callable[[bytes], Any] | None = None
     ) -> GroupLog[Any]:

@@ -22,7 +22,7 @@ _MISSING: Final = "it is missing"
 _BROKEN_CHAIN: Final = "it does not continue the entry before it"
 
 #: Called periodically with the index reached.
-_Report = Callable[[int], None]
+type _Report = Callable[[int], None]
 
 
 class Finding(msgspec.Struct, frozen=True):

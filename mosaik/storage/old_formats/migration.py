@@ -28,7 +28,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import groupby, zip_longest
 from operator import itemgetter
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from mosaik._system.service_manager import extending_application_timeout
 from mosaik._util.logging import get_logger
@@ -59,8 +59,7 @@ from mosaik.storage.url import StorageURL
 
 _logger = get_logger("mosaik.storage")
 
-T = TypeVar("T", Row, tuple[int, bytes])
-Values: TypeAlias = Callable[[], Generator[tuple[int, bytes]]]
+type Values = Callable[[], Generator[tuple[int, bytes]]]
 
 #: The log whose meta is a wrapper's state record.
 _WRAPPER_STATE: Final = b"mosaik.storage.Storage\0\0" + b"\xff" * 8
@@ -214,7 +213,7 @@ class Migration:
         )
         self._old.check()
 
-    def _chunks(self, items: Iterable[T]) -> Iterator[list[T]]:
+    def _chunks[T: (Row, tuple[int, bytes])](self, items: Iterable[T]) -> Iterator[list[T]]:
         """Group rows or values into the contents of transactions, and log the progress."""
         chunk: list[T] = []
         start = self._done

@@ -10,14 +10,14 @@ if, and only if, they have a meta.
 
 from collections.abc import Callable, Generator, Iterable
 from contextlib import AbstractContextManager
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from mosaik.errors import CorruptEntry, StorageMismatch
 from mosaik.primitives.old_release import LEFT_UNCHANGED
 from mosaik.storage.framework.format.metadata import FORMAT, STORE_KEY, with_head
 
 #: A log's key, the index of a segment's first entry, and the segment.
-Row: TypeAlias = tuple[bytes, int, bytes]
+type Row = tuple[bytes, int, bytes]
 
 #: The Alembic revision of SQLite's old tables, and their names.
 SQLITE_REVISION: Final = "0003"

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable
 from contextlib import aclosing
-from typing import Final, TypeVar
+from typing import Final
 
 from mosaik._util.gil import LockSharer, sharer_of
 from mosaik._util.logging import get_logger
@@ -11,7 +11,6 @@ from mosaik.storage.snapshots.contract import SnapshotStore
 
 log = get_logger("mosaik.storage")
 
-T = TypeVar("T")
 
 #: Seconds without progress after which a call counts as stalled.
 STALL_TIMEOUT: Final = 20.0
@@ -33,7 +32,7 @@ class StallWatch:
     def is_stalled(self) -> bool:
         return bool(self._stalled)
 
-    async def wait(self, call: Awaitable[T]) -> T:
+    async def wait[T](self, call: Awaitable[T]) -> T:
         """Await a call to the store, and report it as stalled if it takes over `STALL_TIMEOUT` seconds."""
         self._start(call)
         try:

@@ -45,7 +45,7 @@ _STATELESS: Final = (
 #: Code is identified by name and is not state.
 _CODE: Final = (type, FunctionType, BuiltinFunctionType, ModuleType)
 #: A generator that yields each child value, is sent its digest, and returns the parent's digest.
-_Visit = Generator[Any, bytes, bytes]
+type _Visit = Generator[Any, bytes, bytes]
 
 
 def digest_of(value: Any) -> str:

@@ -3,7 +3,7 @@
 import reprlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.masking import declared, masked
@@ -19,9 +19,9 @@ from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachi
 from mosaik.state_machine.values.table import unbounded_range
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
-_Machine: TypeAlias = StateMachine[Any, Any, Any]
+type _Machine = StateMachine[Any, Any, Any]
 #: The digest and the text of each result or part of the state, by its description.
-Observations: TypeAlias = dict[str, tuple[str, str]]
+type Observations = dict[str, tuple[str, str]]
 
 #: The log time of the first command in milliseconds. Each further command is one second later.
 _START_MS: Final = 1_700_000_000_000

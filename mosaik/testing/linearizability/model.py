@@ -4,12 +4,10 @@
 """
 
 from collections.abc import Hashable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from mosaik.machines import Map
 from mosaik.testing.linearizability.history import UNKNOWN
-
-S = TypeVar("S", bound=Hashable)
 
 
 class _Illegal:
@@ -26,7 +24,7 @@ class _Illegal:
 ILLEGAL: Final[Any] = _Illegal()
 
 
-class Model(Protocol[S]):
+class Model[S: Hashable](Protocol):
     """The sequential behavior of the object under one key.
 
     States must be hashable and immutable. States that behave alike should compare equal.

@@ -1,16 +1,14 @@
 """`check_machine`, in a module that can be imported even if Hypothesis is not installed."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from mosaik.errors import ConfigError
 from mosaik.state_machine.protocol.forgotten_version import describe_forgotten_version
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
-M = TypeVar("M", bound=StateMachine[Any, Any, Any])
 
-
-def check_machine(
+def check_machine[M: StateMachine[Any, Any, Any]](
     factory: Callable[[], M],
     *,
     invariant: Callable[[M], object] | None = None,

@@ -58,7 +58,7 @@ class _Seen(NamedTuple):
 
 
 #: What a run has seen, by its description.
-_Observations = dict[str, _Seen]
+type _Observations = dict[str, _Seen]
 
 
 class _Handover(NamedTuple):

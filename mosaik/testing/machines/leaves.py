@@ -10,7 +10,7 @@ from mosaik.state_machine.values.shapes import ATOMS, UnsupportedValue, shape_of
 from mosaik.testing.checks.digest import digest_of
 
 #: The positions of the parts that lead from a value to one of its leaves.
-Path = tuple[int, ...]
+type Path = tuple[int, ...]
 #: A part that is nested more deeply is one leaf, which bounds the work on chains and shared parts.
 _MAX_DEPTH: Final = 10
 

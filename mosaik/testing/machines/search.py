@@ -44,7 +44,7 @@ from mosaik.testing.machines.hash_seeds import HashSeeds, portable, require_pare
 from mosaik.testing.machines.steps import Action, Step, StepTypes
 from mosaik.testing.machines.values import Source, Values
 
-Factory = Callable[[], StateMachine[Any, Any, Any]]
+type Factory = Callable[[], StateMachine[Any, Any, Any]]
 
 _MAX_STEPS: Final = 30
 #: The draws for one request whose arguments violate their constraints.

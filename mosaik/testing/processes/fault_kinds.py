@@ -15,7 +15,7 @@ from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.proxy import missing_source_addresses
 from mosaik.testing.processes.recovery import ClusterControls
 
-FaultName = Literal[
+type FaultName = Literal[
     "kill_leader",
     "kill_follower",
     "kill_all",

@@ -10,7 +10,7 @@ from mosaik.errors import ConfigError
 from mosaik.state_machine.protocol.state_machine import StateMachine
 
 #: A state machine's class, a function that creates the machine, or the ``package.module:name`` of either.
-MachineSource = str | Callable[[], StateMachine[Any, Any, Any]]
+type MachineSource = str | Callable[[], StateMachine[Any, Any, Any]]
 
 
 def import_name(machine: object) -> str:

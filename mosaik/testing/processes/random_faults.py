@@ -31,7 +31,7 @@ from mosaik.testing.processes.recovery import (
     undo_faults,
 )
 
-_Kind = str | Callable[[Any, Random], Awaitable[object]]
+type _Kind = str | Callable[[Any, Random], Awaitable[object]]
 
 #: The most seconds that a fault waits for a write. A workload may only read.
 _PROGRESS_TIMEOUT: Final = 2.0

@@ -9,7 +9,7 @@ from mosaik.errors import ConfigError
 from mosaik.storage.adapter.masking import mask_text, secrets_of
 from mosaik.storage.url import StorageURL
 
-Mask = Callable[[str], str]
+type Mask = Callable[[str], str]
 
 
 def mask_for(*settings: Mapping[str, Any]) -> Mask:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from mosaik.storage.contract import Capability
 from mosaik.testing.storage.context import RuleContext
 
-_Check = Callable[[RuleContext], None]
+type _Check = Callable[[RuleContext], None]
 
 
 class Guarantee(StrEnum):

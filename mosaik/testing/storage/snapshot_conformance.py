@@ -7,13 +7,13 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from mosaik.errors import SnapshotUnavailable
 from mosaik.storage.snapshots import SnapshotStore
 from mosaik.testing.storage.errors import RuleViolation
 
-_Rule: TypeAlias = Callable[[SnapshotStore], Awaitable[None]]
+type _Rule = Callable[[SnapshotStore], Awaitable[None]]
 
 _MIB: Final = 1 << 20
 #: The largest block that `get` may yield.

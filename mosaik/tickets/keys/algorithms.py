@@ -321,8 +321,6 @@ class Rs256(PublicKey):
         return material.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
-K = TypeVar("K", bound=Key)
-
 _HMAC: Final = (Hs256, Hs384, Hs512)
 _VERIFYING: Final[Sequence[type[VerifyingKey]]] = (*_HMAC, Es256, Es384, Es512, EdDsa, Rs256)
 _SIGNING: Final[Sequence[type[SigningKey]]] = (
@@ -362,7 +360,9 @@ def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None
     return _load(path, _SIGNING, allow_group_access)
 
 
-def _load(path: str | Path, classes: Sequence[type[K]], allow_group_access: bool | None) -> K:
+def _load[K: Key](
+    path: str | Path, classes: Sequence[type[K]], allow_group_access: bool | None
+) -> K:
     file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
     name = f"the {FILE_KIND} file {path}"
     content = file.content.strip()

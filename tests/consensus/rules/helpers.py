@@ -1,7 +1,6 @@
 """Helpers that build small clusters and inject single inputs and messages."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 
@@ -33,8 +32,6 @@ __all__ = [
     "view_of",
     "voters",
 ]
-
-B = TypeVar("B")
 
 
 def group(*numbers: int, more: str = "", ignored: frozenset[Property] = frozenset()) -> Transcript:
@@ -97,7 +94,7 @@ def view_of(transcript: Transcript, number: int) -> View:
     return consensus_of(transcript, number).view
 
 
-def in_flight(transcript: Transcript, sender: int, receiver: int, kind: type[B]) -> list[B]:
+def in_flight[B](transcript: Transcript, sender: int, receiver: int, kind: type[B]) -> list[B]:
     """Return the messages of one type that are on their way from one node to another."""
     source, destination = transcript._one(str(sender)), transcript._one(str(receiver))
     return [

@@ -19,13 +19,12 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from tests.simulation.world.scheduler import Scheduler
 
 __all__ = ["VirtualLoop"]
 
-T = TypeVar("T")
 
 #: The default duration of a `run_in_executor` call, in virtual seconds.
 _EXECUTOR_SECONDS: Final = 0.0005
@@ -202,7 +201,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             self.scheduler.registered_loop = previous
             _set_running_loop(previous)
 
-    def run_in_executor(  # type: ignore[override]  # as above
+    def run_in_executor[T](  # type: ignore[override]  # as above
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run a blocking function after a short virtual delay, without a thread."""
@@ -225,7 +224,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Generator[Any, None, T] | Coroutine[Any, Any, T],
         *,

@@ -8,7 +8,7 @@ import asyncio
 import shutil
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from unittest.mock import patch
 
 import msgspec
@@ -39,7 +39,6 @@ from mosaik.testing.storage.workload import read_view
 
 _Check = Callable[[RuleContext], None]
 
-E = TypeVar("E", bound=Exception)
 
 #: A peer id other than the kit's.
 _OTHER_PEER: Final = b"x" * 32
@@ -59,7 +58,7 @@ def rule(id_: str, guarantee: Guarantee = Guarantee.FUNCTIONAL) -> Callable[[_Ch
 
 
 @contextmanager
-def assert_raises(kind: type[E], what: str) -> Generator[list[E]]:
+def assert_raises[E: Exception](kind: type[E], what: str) -> Generator[list[E]]:
     """Assert that the block `what` raises `kind`. The yielded list then holds the exception."""
     raised: list[E] = []
     try:

@@ -18,7 +18,7 @@ _BATCH_BYTES: Final = 4 << 20
 #: Records with more fields among them, such as extra ones, become one column of JSON.
 _MAX_FIELDS: Final = 1000
 
-_Rows = list[tuple[Any, Any]]
+type _Rows = list[tuple[Any, Any]]
 
 
 class Table:

@@ -22,7 +22,7 @@ from mosaik.protocol.calls.cells.notation import Place
 from mosaik.protocol.calls.cells.reader import OMITTED, CellReader, describe_lacking
 
 #: The name of a field, the position of its column, what reads a cell of that, and the reader behind it.
-_Source = tuple[str, int, Callable[[Any], Any], CellReader]
+type _Source = tuple[str, int, Callable[[Any], Any], CellReader]
 
 #: The rows of JSON Lines may have different columns. So many layouts are cached.
 _LAYOUTS: Final = 16

@@ -5,7 +5,7 @@ backfill comes into force as an addition, and a running one survives changes of 
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Final, Protocol
 
 import msgspec
 
@@ -17,10 +17,6 @@ from mosaik.machines.machine.declarations.state import Attribute
 from mosaik.primitives.entry import InternalCommand
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.table import Table
-
-P = ParamSpec("P")
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class Backfill(InternalCommand):
@@ -96,7 +92,7 @@ def _has_keyed_rows(attribute: Attribute) -> bool:
 
 
 class _BackfillDecorator(Protocol):
-    def __call__(
+    def __call__[K, V, **P](
         self, method: Callable[Concatenate[Any, K, V, P], None], /
     ) -> TypedMethod[Callable[P, Backfill], Callable[Concatenate[K, V, P], None]]: ...
 

@@ -139,7 +139,7 @@ def _require_failure_handler(function: Any, on_failure: Any) -> None:
         raise refusal from None
 
 
-class TaskRequest(Generic[P]):
+class TaskRequest[**P]:
     """A task together with the delay, key and queue for its `enqueue` method. `Task.using` returns it."""
 
     def __init__(
@@ -325,11 +325,15 @@ def inherited_tasks(listed: dict[type, dict[str, TaskMethod]]) -> dict[str, Task
 
 
 class _TaskDecorator(Protocol):
-    def __call__(self, function: Callable[Concatenate[Any, P], R], /) -> Task[P, R]: ...
+    def __call__[**P, R: Command[Any] | Awaitable[Command[Any] | None] | None](
+        self, function: Callable[Concatenate[Any, P], R], /
+    ) -> Task[P, R]: ...
 
 
 @overload
-def task(function: Callable[Concatenate[Any, P], R], /) -> Task[P, R]: ...
+def task[**P, R: Command[Any] | Awaitable[Command[Any] | None] | None](
+    function: Callable[Concatenate[Any, P], R], /
+) -> Task[P, R]: ...
 @overload
 def task(
     *,

@@ -43,7 +43,7 @@ from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.schema.subtyping import uncovered
 
 #: A sort key, a key and a value.
-_Rows = Iterable[tuple[Any, Cell, Cell]]
+type _Rows = Iterable[tuple[Any, Cell, Cell]]
 _MANY_CHANGES: Final = 32
 
 

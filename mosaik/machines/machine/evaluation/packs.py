@@ -48,7 +48,7 @@ _ENOUGH_BYTES: Final = 1 << 20
 _FRAMING: Final = 32
 
 #: A decoded call, and the context variables in which it was decoded and will run.
-_Admitted = tuple[Any, Context]
+type _Admitted = tuple[Any, Context]
 
 
 class PackRun:

@@ -59,7 +59,7 @@ _SCALARS: Final = (*ATOMS, Enum, Decimal, UUID, date, time, timedelta)
 _NO_KEYS: Final = "only a dict, a Table or a set has keys; set the whole value"
 
 #: The types of a record's fields, and its constructor.
-_Record = tuple[dict[str, Any], Callable[[dict[str, Any]], Any]]
+type _Record = tuple[dict[str, Any], Callable[[dict[str, Any]], Any]]
 
 
 class _Unfit(ValueError):

@@ -25,7 +25,7 @@ from mosaik.machines.schema.model import FieldPath
 from mosaik.state_machine.values.key_type import KeyType
 from mosaik.state_machine.values.keys import has_sort_keys
 
-Getter = Callable[[Any], Any]
+type Getter = Callable[[Any], Any]
 
 #: The declared types whose items are indexed one by one. A tuple is one key.
 _WITH_ITEMS: Final = (list, set, frozenset)

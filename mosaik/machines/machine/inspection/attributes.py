@@ -24,7 +24,7 @@ from mosaik.primitives.machine_spec import MachineSpec
 from mosaik.protocol.operators.row_messages import Excerpt
 
 #: A row's sort key, key and value.
-StoredRow = tuple[Any, Cell, Cell]
+type StoredRow = tuple[Any, Cell, Cell]
 
 
 def unknown_attribute(name: object, known: Iterable[str]) -> ConfigError:

@@ -29,7 +29,7 @@ from mosaik.machines.schema.model import (
 )
 from mosaik.machines.schema.subtyping import CONTAINERS, MAPPINGS
 
-Mask = Callable[[Any], Any]
+type Mask = Callable[[Any], Any]
 #: Stands for the type of an excluded field in the key of an index.
 _EXCLUDED: Final = "@excluded"
 

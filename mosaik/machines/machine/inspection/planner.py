@@ -33,7 +33,7 @@ from mosaik.state_machine.values.keys import AFTER, TUPLE, successor
 _SORTED_AT_ONCE: Final = 4096
 _ASCENDING: Final = KeyOrder(frozenset(), frozenset(), is_tuple=True)
 
-_Span = tuple[bytes, bytes]
+type _Span = tuple[bytes, bytes]
 
 
 class _Plan(NamedTuple):

@@ -16,7 +16,7 @@ default, `Transition` writes that value into the rows instead.
 
 from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -46,8 +46,6 @@ from mosaik.machines.schema.model import Schema
 from mosaik.machines.schema.renames import renamed_keys
 from mosaik.machines.schema.spec import contents_of, structure_of, with_contents, with_defaults
 from mosaik.primitives.machine_spec import MachineSpec, has_room
-
-K = TypeVar("K", str, tuple[str, str])
 
 #: The bytes that one spec adds for the defaults of attributes, and again for fields and for arguments.
 MAX_NEW_BYTES: Final = 12 << 10
@@ -228,7 +226,9 @@ def with_fields(
     return replace(defaults, fields=by_tag)
 
 
-def _within_limit(values: Mapping[K, bytes], recorded: Collection[K]) -> dict[K, bytes]:
+def _within_limit[K: (str, tuple[str, str])](
+    values: Mapping[K, bytes], recorded: Collection[K]
+) -> dict[K, bytes]:
     """Return the encoded defaults whose keys are in `recorded`, and as many others as fit `MAX_NEW_BYTES`.
 
     The smallest of the others are chosen first.

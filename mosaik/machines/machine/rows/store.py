@@ -40,7 +40,7 @@ MOVE: Final = 4
 #: `(COPY_KEYS, name, source)` defines a collection with the sort keys and keys of another.
 COPY_KEYS: Final = 5
 
-Change = Sequence[Any]
+type Change = Sequence[Any]
 operation_and_name: Final = itemgetter(0, 1)
 
 #: Limit: All timers

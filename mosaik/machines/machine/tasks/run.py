@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from threading import get_native_id
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from mosaik._system.gevent import Latch
 from mosaik.errors import ConfigError, GroupTerminated
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from mosaik.primitives.position import Applied
     from mosaik.state_machine.protocol.calls import Command, Query
 
-T = TypeVar("T")
 
 #: Seconds after which a waiting thread looks whether the event loop still exists.
 _CHECK_INTERVAL: Final = 1.0
@@ -112,7 +111,7 @@ class ThreadGroup:
         """This node's name, as operators see it."""
         return self._group.node_name
 
-    def query(
+    def query[T](
         self,
         query: Query[T],
         consistency: Consistency | None = None,
@@ -123,7 +122,7 @@ class ThreadGroup:
         options = () if consistency is None else (consistency,)
         return self._wait(lambda: self._group.query(query, *options, timeout=timeout))
 
-    def execute(
+    def execute[T](
         self,
         command: Command[T],
         *,
@@ -146,7 +145,7 @@ class ThreadGroup:
         """
         return self._wait(lambda: self._group.purge(backups=backups))
 
-    def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
+    def _wait[T](self, work: Callable[[], Awaitable[T]]) -> T:
         # Not `run_coroutine_threadsafe`, whose lock gevent replaces with one that is not for threads.
         finished = Latch()
         calls: list[asyncio.Task[T]] = []

@@ -45,7 +45,7 @@ _KINDS: Final[dict[type, set[str]]] = {
 
 
 #: Encodes a time, given its label in a `TextForm`, its text and its class.
-TimeWriter = Callable[[str, str, Any], bytes]
+type TimeWriter = Callable[[str, str, Any], bytes]
 
 
 class Lacking(Exception):

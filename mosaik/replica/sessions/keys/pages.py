@@ -1,7 +1,7 @@
 """The immutable pages that hold idempotency keys and their commands' results, in memory or in a file."""
 
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -54,9 +54,6 @@ class PageRow(Struct, array_like=True, gc=False):
     is_extent: bool = False
 
 
-_Row = TypeVar("_Row", bound=PageRow)
-
-
 class Page:
     """An immutable block of consecutive idempotency keys, or of their commands' results.
 
@@ -96,7 +93,7 @@ class Page:
         """Return the page's bytes, or raise `UnreadablePage`."""
         return self._data if self.file is None else self.file.read(self._data)
 
-    def to_row(self, row_type: type[_Row], named: PageFile | None) -> _Row:
+    def to_row[Row: PageRow](self, row_type: type[Row], named: PageFile | None) -> Row:
         """Return the page as a row for a snapshot.
 
         If the page is in the file ``named``, the row holds only its location there. Otherwise it holds the

@@ -19,7 +19,7 @@ full scope of another. All of this decides which commands are applied, so it is 
 
 from collections import Counter
 from enum import Enum
-from typing import Final, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -29,8 +29,6 @@ from mosaik.primitives.session_header import NO_SCOPE
 
 SLICES: Final = 24
 COUNTERS: Final = 128
-
-_Name = TypeVar("_Name")
 
 
 class Limit(Enum):
@@ -167,7 +165,7 @@ class Shares:
         return [each for each in self.slices if each.last_ms >= oldest]
 
 
-def _count(counters: dict[_Name, int], name: _Name) -> None:
+def _count[Name](counters: dict[Name, int], name: Name) -> None:
     if name in counters:
         counters[name] += 1
     elif len(counters) < COUNTERS:

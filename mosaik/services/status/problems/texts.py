@@ -6,7 +6,7 @@ from mosaik.protocol.reports.background import BACKGROUND_PROBLEMS
 from mosaik.protocol.reports.group import Problem
 
 #: The severity, message and remedy of each problem, by its code.
-Texts = Mapping[str, tuple[str, str, str]]
+type Texts = Mapping[str, tuple[str, str, str]]
 
 
 def describe(texts: Texts, code: str, peer: str | None = None, **values: object) -> Problem:

@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -47,7 +47,7 @@ from mosaik.storage.snapshots.stalls import StallWatch
 RUN_SIZE: Final = 4 << 20
 
 #: A decoded part of a base or a run.
-Content: TypeAlias = Piece | RunHeader | Entries[Any]
+type Content = Piece | RunHeader | Entries[Any]
 
 
 class Listed(NamedTuple):

@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from hashlib import blake2b
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mosaik.errors import DialError, Offline, OutcomeUnknown, ResultUnavailable, StorageError
 from mosaik.protocol.reports.group import GroupReport
@@ -24,8 +24,6 @@ from tests.campaigns.workload import Caller, Workload
 from tests.campaigns.workloads.keys import member
 from tests.campaigns.workloads.keys.meter import Entry, Meter
 from tests.replica.snapshots.paged_shop import flip_bits
-
-T = TypeVar("T")
 
 #: The name of an encrypted checkpoint ends with the id of its key.
 _CHECKPOINT: Final = re.compile(r"\.snap(\.[0-9a-f]{16})?$")
@@ -143,7 +141,7 @@ class Keys(Workload):
     async def repeat_many(self) -> None:
         await asyncio.gather(*(self.repeat() for _ in range(_REPEATS_AFTER_FAULT)))
 
-    async def retry(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, call: Callable[[], Awaitable[T]]) -> T:
         async with asyncio.timeout(_TIMEOUT):
             while True:
                 with suppress(DialError, Offline, OutcomeUnknown, StorageError):

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import cycle
-from typing import Final, TypeVar
+from typing import Final
 
 from mosaik.errors import CommandFailed, Rejected
 from mosaik.protocol.reports.tasks import TaskReport
@@ -27,8 +27,6 @@ from tests.campaigns.workloads.tasks import bugs
 from tests.campaigns.workloads.tasks.history import History
 from tests.campaigns.workloads.tasks.machine import EVALUATED, KINDS, Ending, Outbox, Parcel
 from tests.campaigns.workloads.tasks.receiver import Receiver
-
-T = TypeVar("T")
 
 _FAULTS: Final = (*LEADER_FAULTS, "kill_all", "kill of any", "stop", "two faults")
 _ENDINGS: Final[list[Ending]] = ["return", "return", "return", "return", "reject", "raise"]
@@ -126,7 +124,7 @@ class Tasks(Workload):
         counts["failed calls"] = len(history.calls) - len(accepted)
         counts["repeated calls"] = len(accepted) - len(set(accepted))
 
-    async def _read_all(self, page_from: Callable[[int], Query[list[T]]]) -> list[T]:
+    async def _read_all[T](self, page_from: Callable[[int], Query[list[T]]]) -> list[T]:
         rows: list[T] = []
         while page := await self._client.query(page_from(len(rows))):
             rows += page

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from shutil import which
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -85,11 +85,10 @@ os.execvp(sys.argv[1], sys.argv[1:])
 """
 CTRL_C, CTRL_Z = "\x03", "\x1a"
 
-Test = TypeVar("Test", bound=Callable[..., None])
 COVERED: set[str] = set()
 
 
-def covers(*rows: str) -> Callable[[Test], Test]:
+def covers[Test: Callable[..., None]](*rows: str) -> Callable[[Test], Test]:
     COVERED.update(rows)
     return lambda test: test
 

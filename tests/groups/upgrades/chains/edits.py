@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from random import Random
 from string import ascii_lowercase
-from typing import Final, TypeVar, get_args
+from typing import Final, get_args
 
 from tests.groups.upgrades.chains.release import (
     SOLE_CLASSES,
@@ -20,9 +20,6 @@ from tests.groups.upgrades.chains.release import (
     Style,
     type_of,
 )
-
-T = TypeVar("T")
-N = TypeVar("N", bound=Named)
 
 _SIMPLE_TYPES: Final = ("int", "str", "Plan")
 
@@ -123,7 +120,7 @@ class Draft:
             self.edits[kind]()
             self.new.edits.append(kind)
 
-    def _choose(self, options: Sequence[T]) -> T:
+    def _choose[T](self, options: Sequence[T]) -> T:
         if not options:
             raise _NotApplicableError
         return self._rng.choice(options)
@@ -155,7 +152,7 @@ class Draft:
         owners.append(self.new.records["Item"].fields)
         return self._deployed([slot for owner in owners for slot in owner if _is_editable(slot)])
 
-    def _deployed(self, things: Sequence[N]) -> list[N]:
+    def _deployed[N: Named](self, things: Sequence[N]) -> list[N]:
         names = self._old.labels()
         return [each for each in things if each.name in names]
 
