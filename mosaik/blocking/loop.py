@@ -14,7 +14,7 @@ releases what the task acquired.
 *A loop that does not run.* Application code can block the loop or end its thread, and no timeout on the loop
 then fires. So a waiting caller sends the loop a probe every second. It gives up when a probe goes unanswered
 and the call's `Limit` has passed. It counts probes, not time, so that a pause of the whole process is not
-taken for a blocked loop. The loop and the caller race to call `_Call.claim`: if the caller wins, the call
+taken for a blocked loop. The loop and the caller race to call `_LoopCall.claim`: if the caller wins, the call
 never starts, and its error can say so. Otherwise the call is abandoned as after an interruption.
 
 *Fork.* A fork first pauses the loop between two callbacks, so that the child inherits no lock that the
@@ -119,7 +119,7 @@ class LoopThread:
                 daemon thread gets `SystemExit` instead, if the process lasts that long.
         """
         self._start()
-        call = _Call(work, self._follow)
+        call = _LoopCall(work, self._follow)
         try:
             self.call_soon(call.start)
             is_finished = self._wait(call.finished, limit)
@@ -151,7 +151,7 @@ class LoopThread:
         if self._is_exiting:
             return True
         self._start()
-        call = _Call(work, asyncio.ensure_future)
+        call = _LoopCall(work, asyncio.ensure_future)
         self.call_soon(call.start)
         if not self._wait(call.finished, Limit(timeout)):
             return False
@@ -213,7 +213,9 @@ class LoopThread:
                 return any(frame.f_globals.get("__name__") == "bdb" for frame in frames)
         return False
 
-    def _abandon[T](self, call: _Call[T], undo: Callable[[T], Awaitable[object]] | None) -> Latch:
+    def _abandon[T](
+        self, call: _LoopCall[T], undo: Callable[[T], Awaitable[object]] | None
+    ) -> Latch:
         """Cancel a call whose caller has stopped waiting, or pass its result to `undo` if it has succeeded.
 
         This only starts the cleanup. Return an event that is set when the cleanup is done.
@@ -223,7 +225,7 @@ class LoopThread:
             with suppress(Exception):
                 await call.abandon(undo)
 
-        cleanup = _Call(abandon, asyncio.ensure_future)
+        cleanup = _LoopCall(abandon, asyncio.ensure_future)
         self.call_soon(cleanup.start)
         return cleanup.finished
 
@@ -328,7 +330,7 @@ class LoopThread:
         asyncio.get_running_loop().stop()
 
 
-class _Call[T]:
+class _LoopCall[T]:
     """A call that a thread makes on the event loop and waits for.
 
     All methods except `claim` run on the event loop.

@@ -70,7 +70,7 @@ class Target(Protocol):
         ...
 
 
-class _Member(Target, Protocol):
+class _GroupTarget(Target, Protocol):
     """The methods of a target that is a `Group`.
 
     Unlike a client's ``query``, a group's ``query`` may fail during an election, so the caller must retry.
@@ -145,7 +145,7 @@ def require_cluster(target: Target, expected: bytes) -> bytes:
     return cluster
 
 
-def _is_member(target: object) -> TypeGuard[_Member]:
+def _is_member(target: object) -> TypeGuard[_GroupTarget]:
     return hasattr(target, "feed")
 
 
@@ -224,7 +224,7 @@ def _explain(error: CodecError) -> None:
         error.args = (f"{error}. {_NEEDS_KEY_VALUE}",)
 
 
-async def _query_member(member: _Member, request: object) -> Any:
+async def _query_member(member: _GroupTarget, request: object) -> Any:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + MEMBER_TIMEOUT
     while True:

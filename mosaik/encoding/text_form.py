@@ -61,7 +61,7 @@ def labelled_text(value: Any) -> str:
     return (SECRET_LABEL if is_secret(value.__class__) else "") + to_text(value)
 
 
-class _Member(NamedTuple):
+class _TextType(NamedTuple):
     """One of the types that a `TextForm` encodes as text.
 
     `cls` is the class of the values, and `of` is the annotation with its constraints.
@@ -114,7 +114,7 @@ class _Member(NamedTuple):
         return msgspec.convert(text, self.of, strict=not issubclass(self.cls, Enum))
 
 
-def _members_of(annotation: Any) -> Iterator[_Member]:
+def _members_of(annotation: Any) -> Iterator[_TextType]:
     cls = class_in(annotation)
     if (cls is Literal and since_of(annotation) > 1) or getattr(cls, "__since__", None):
         raise TypeError(
@@ -122,7 +122,7 @@ def _members_of(annotation: Any) -> Iterator[_Member]:
             "give those a field of their own"
         )
     for each in text_classes_of(cls) or (str if cls is Literal else cls,):
-        yield _Member(each, annotation)
+        yield _TextType(each, annotation)
 
 
 class TextForm:

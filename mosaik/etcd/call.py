@@ -1,9 +1,9 @@
-"""`Call`, one request of an etcd client over gRPC or JSON, and the limits that all calls share.
+"""`Rpc`, one request of an etcd client over gRPC or JSON, and the limits that all calls share.
 
 Theory of operation
 -------------------
 A connection feeds the bytes of the requests to a call, and a task runs the method's handler. The handler's
-`Call.send` waits while the client does not read, so a call holds at most one reply, or a few small ones.
+`Rpc.send` waits while the client does not read, so a call holds at most one reply, or a few small ones.
 
 The memory of a call is charged to one `CallBudget`: a fixed amount, unread requests, the reply and its
 watches. When the budget is exceeded, the call that uses the most is ended. A client that sends without
@@ -50,7 +50,7 @@ class CallBudget:
     """Limits the memory and the event loop time that all calls on a node's etcd port use together."""
 
     def __init__(self) -> None:
-        self.calls: Final[set[Call]] = set()
+        self.calls: Final[set[Rpc]] = set()
         self.held = 0
         self._turns: Final = asyncio.Lock()
         self._slice_ends = 0.0
@@ -80,7 +80,7 @@ class CallBudget:
             largest.abort(StatusError(Code.RESOURCE_EXHAUSTED, text))
 
 
-class Call(ABC):
+class Rpc(ABC):
     """A client's call of a method of etcd's protocol.
 
     Attributes:
@@ -108,7 +108,7 @@ class Call(ABC):
         self.requires_leader: Final = requires_leader
         self.is_input_complete = False
         self.has_written = False
-        self.guard: Callable[[Call], None] = lambda _: None
+        self.guard: Callable[[Rpc], None] = lambda _: None
         self.held = 0
         self._input = bytearray()
         self._waiter: asyncio.Future[None] | None = None
@@ -262,4 +262,4 @@ class Call(ABC):
         self.hold(-size)
 
 
-type Serve = Callable[[Call], Awaitable[None]]
+type Serve = Callable[[Rpc], Awaitable[None]]

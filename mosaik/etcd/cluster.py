@@ -7,7 +7,7 @@ ticket, so they grant nothing.
 
 from typing import Final
 
-from mosaik.etcd.call import Call
+from mosaik.etcd.call import Rpc
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.messages import ETCD_VERSION, Message
 from mosaik.etcd.store import Store, member_id
@@ -19,7 +19,7 @@ from mosaik.primitives.membership import Role
 CLIENT_URLS: Final = Digest("mosaik etcd client URLs")
 
 
-async def serve_member_list(store: Store, call: Call, request: Message) -> Fields:
+async def serve_member_list(store: Store, call: Rpc, request: Message) -> Fields:
     """Answer etcd's MemberList call with the group's members and their URLs.
 
     A member that this node has not heard of since its start has no name or URL.
@@ -41,7 +41,7 @@ async def serve_member_list(store: Store, call: Call, request: Message) -> Field
     return {"header": store.header(0), "members": members}
 
 
-async def serve_status(store: Store, call: Call, request: Message) -> Fields:
+async def serve_status(store: Store, call: Rpc, request: Message) -> Fields:
     """Answer etcd's Status call with this member's leader, log indexes, store size and alarms."""
     await store.query(call, GetRevision(), is_strong=False)
     usage, state, header = await store.read_local(GetUsage()), store.running.state, store.header()
@@ -62,7 +62,7 @@ async def serve_status(store: Store, call: Call, request: Message) -> Fields:
     }
 
 
-async def serve_health(store: Store, call: Call, request: Message) -> Fields:
+async def serve_health(store: Store, call: Rpc, request: Message) -> Fields:
     """Serve ``GET /health``, which succeeds if a linearizable read does."""
     await store.query(call, GetRevision())
     return {"health": "true"}

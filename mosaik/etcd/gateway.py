@@ -14,7 +14,7 @@ from urllib.parse import unquote_to_bytes
 
 import h11
 
-from mosaik.etcd.call import MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Call, CallBudget, Serve
+from mosaik.etcd.call import MAX_REQUEST_BYTES, REQUEST_TIMEOUT, CallBudget, Rpc, Serve
 from mosaik.etcd.client import Client
 from mosaik.etcd.decoding import MAX_VALUES, Malformed, decode_json
 from mosaik.etcd.encoding import Fields, Output, encode_json, to_dict, to_json
@@ -201,7 +201,7 @@ class GatewayConnection:
         )
 
 
-class _GatewayCall(Call):
+class _GatewayCall(Rpc):
     def __init__(
         self, connection: GatewayConnection, method: Method, requires_leader: bool
     ) -> None:

@@ -7,11 +7,11 @@ it knows is the whole server, whose name is empty.
 import asyncio
 from contextlib import suppress
 
-from mosaik.etcd.call import Call
+from mosaik.etcd.call import Rpc
 from mosaik.etcd.status import Code, StatusError
 
 
-async def serve_check(call: Call, is_serving: asyncio.Event, patience: float) -> None:
+async def serve_check(call: Rpc, is_serving: asyncio.Event, patience: float) -> None:
     """Answer gRPC's health Check, after waiting up to ``patience`` seconds for the group to start."""
     if (await call.receive()).service:
         raise StatusError(Code.NOT_FOUND, "unknown service")
@@ -21,7 +21,7 @@ async def serve_check(call: Call, is_serving: asyncio.Event, patience: float) ->
     await call.send({"status": "SERVING" if is_serving.is_set() else "NOT_SERVING"})
 
 
-async def serve_watch(call: Call, is_serving: asyncio.Event) -> None:
+async def serve_watch(call: Rpc, is_serving: asyncio.Event) -> None:
     """Answer gRPC's health Watch: send the current status, and SERVING once the group has started.
 
     The call then stays open. When the group stops, `Front` ends this call like all others.

@@ -5,7 +5,7 @@ from typing import cast
 
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Cursor, Index, IndexRange
-from mosaik.protocol.calls.results import Pending, Watch
+from mosaik.protocol.calls.results import Observable, Pending
 from mosaik.replica.state import GroupState
 
 
@@ -16,9 +16,9 @@ class _Watcher[P: (Index, Cursor)]:
     """
 
     __slots__ = ("_state", "_watch")
-    _watch: Watch[P]
+    _watch: Observable[P]
 
-    def __init__(self, state: GroupState, watch: Watch[P]) -> None:
+    def __init__(self, state: GroupState, watch: Observable[P]) -> None:
         self._state, self._watch = state, watch
 
     def _reaches(self, predicate: Callable[[P], bool]) -> Pending[P]:

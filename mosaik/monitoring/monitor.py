@@ -40,7 +40,7 @@ from mosaik.streams import StreamStats
 _PROBE_INTERVAL: Final = 0.1
 
 
-class _Request(NamedTuple):
+class _ReportRequest(NamedTuple):
     ask_members: bool
     group: str
 
@@ -110,7 +110,7 @@ class Monitor:
         self._tasks: set[asyncio.Task[None]] = set()
         self._lock = threading.Lock()
         #: The builds that threads have requested, by the arguments of `inspect`.
-        self._builds: dict[_Request, Future[NodeStatus]] = {}
+        self._builds: dict[_ReportRequest, Future[NodeStatus]] = {}
         self._is_closed = False
         #: The ids of the groups of `[group]` at the last status. Their reports have no name.
         self._default_groups: frozenset[str] = frozenset()
@@ -175,7 +175,7 @@ class Monitor:
             status = self._status_now()
         else:
             try:
-                status = self._request(_Request(ask_members, group)).result(timeout)
+                status = self._request(_ReportRequest(ask_members, group)).result(timeout)
             except TimeoutError:
                 stalled = problem("loop_stalled", seconds=max(timeout, self.stalled_for))
                 status = replace(self._last, problems=(stalled,))
@@ -212,7 +212,7 @@ class Monitor:
             [build_report(each, is_public=True) for each in self._roster.groups()], totals
         )
 
-    def _request(self, request: _Request) -> Future[NodeStatus]:
+    def _request(self, request: _ReportRequest) -> Future[NodeStatus]:
         with self._lock:
             self._builds = {key: each for key, each in self._builds.items() if not each.done()}
             if request in self._builds:
@@ -226,7 +226,7 @@ class Monitor:
             self._loop.call_soon_threadsafe(self._start_build, build, request)
         return build
 
-    def _start_build(self, build: Future[NodeStatus], request: _Request) -> None:
+    def _start_build(self, build: Future[NodeStatus], request: _ReportRequest) -> None:
         async def run() -> None:
             try:
                 build.set_result(await self.inspect(**request._asdict()))

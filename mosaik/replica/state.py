@@ -19,7 +19,7 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
 from mosaik.protocol.calls.doubt import without_effect
-from mosaik.protocol.calls.results import Pending, Watch
+from mosaik.protocol.calls.results import Observable, Pending
 from mosaik.protocol.identity.config import GroupConfig, name_group_in
 from mosaik.protocol.reports.activity import Activity, IndexTimer
 from mosaik.protocol.reports.limits import NodeLimits
@@ -94,27 +94,27 @@ class GroupState:
         node_limits: NodeLimits | None = None,
         resources: Callable[[], tuple[ResourceReport, ...]] = tuple,
     ) -> None:
-        self.cluster: Watch[bytes] = Watch(b"")
+        self.cluster: Observable[bytes] = Observable(b"")
         self.position_waits: WeakKeyDictionary[Pending[Any], None] = WeakKeyDictionary()
-        self.log_cluster: Watch[bytes] = Watch(b"")
-        self.leader: Watch[PeerId | None] = Watch(None)
-        self.leading_term: Watch[int] = Watch(0)
-        self.online: Watch[bool] = Watch(value=False)
-        self.shown_online: Watch[bool] = Watch(value=False)
-        self.loaded: Watch[bool] = Watch(value=False)
-        self.stranded: Watch[bool] = Watch(value=False)
-        self.voter: Watch[bool] = Watch(value=False)
+        self.log_cluster: Observable[bytes] = Observable(b"")
+        self.leader: Observable[PeerId | None] = Observable(None)
+        self.leading_term: Observable[int] = Observable(0)
+        self.online: Observable[bool] = Observable(value=False)
+        self.shown_online: Observable[bool] = Observable(value=False)
+        self.loaded: Observable[bool] = Observable(value=False)
+        self.stranded: Observable[bool] = Observable(value=False)
+        self.voter: Observable[bool] = Observable(value=False)
         self.has_been_ready = False
         self.vote_timer: asyncio.TimerHandle | None = None
         self.term = 0
         self.commit_index = 0
-        self.applied: Watch[Index] = Watch(Index(0))
-        self.machine_version: Watch[int] = Watch(1)
-        self.log: Watch[Cursor] = Watch(Cursor())
-        self.quorum_lost: Watch[bool] = Watch(value=False)
-        self.draining: Watch[bool] = Watch(value=False)
-        self.fenced: Watch[int] = Watch(0)
-        self.configuration: Watch[Configuration] = Watch(Configuration())
+        self.applied: Observable[Index] = Observable(Index(0))
+        self.machine_version: Observable[int] = Observable(1)
+        self.log: Observable[Cursor] = Observable(Cursor())
+        self.quorum_lost: Observable[bool] = Observable(value=False)
+        self.draining: Observable[bool] = Observable(value=False)
+        self.fenced: Observable[int] = Observable(0)
+        self.configuration: Observable[Configuration] = Observable(Configuration())
         #: Whether `mosaik node` has found that the files on disk differ from the code that runs.
         self.has_outdated_code = False
         #: The default quota that fits this member's memory: 0 for no limit, and None until it is measured.

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from mosaik._util.logging import RateLimitedLog, get_logger
 from mosaik.primitives.peer import PeerEntry
-from mosaik.protocol.calls.results import Watch
+from mosaik.protocol.calls.results import Observable
 
 Predicate = Callable[[PeerEntry], bool]
 
@@ -29,7 +29,7 @@ class Subscribed:
     Awaiting it returns as soon as it holds, and raises `StreamClosed` if the handle is closed first.
     """
 
-    _peers: Watch[tuple[PeerEntry, ...]]
+    _peers: Observable[tuple[PeerEntry, ...]]
     _minimum: int = 1
     _predicates: tuple[Predicate, ...] = ()
     _is_negated: bool = False

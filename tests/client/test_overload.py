@@ -17,7 +17,7 @@ from mosaik.config import ClientsSection
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.replica.requests.owner import Requests
-from mosaik.replica.requests.request import Request
+from mosaik.replica.requests.submission import Submission
 from tests.client.processes import AnyClient
 from tests.client.settings import serving_with
 from tests.groups.lagging import hold_applying
@@ -179,7 +179,7 @@ def refuse(patch: Patch, is_full: Callable[[], bool]) -> None:
     """Let members refuse a submission of their clients whenever ``is_full`` says so."""
     submit = Requests._submit
 
-    def submit_or_refuse(self: Requests, request: Request) -> None:
+    def submit_or_refuse(self: Requests, request: Submission) -> None:
         if is_full():
             raise Offline("the member's account for clients is full")
         submit(self, request)

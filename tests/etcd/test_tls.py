@@ -12,7 +12,7 @@ import pytest_asyncio
 from mosaik import ConfigError, Network
 from mosaik.config import Config
 from mosaik.machines.key_value import Get, Put
-from mosaik.protocol.calls.results import Watch
+from mosaik.protocol.calls.results import Observable
 from tests.etcd.certificates import Authority
 from tests.etcd.support import (
     DENIED,
@@ -155,7 +155,7 @@ async def test_read_that_waits_across_a_revocation_learns_nothing(
         await reader.call("Status")
         monkeypatch.setattr(running.requests, "query", query_late)
         # The reply may be ready before the front is woken to end the call.
-        monkeypatch.setattr(running.host, "revocations", Watch(0))
+        monkeypatch.setattr(running.host, "revocations", Observable(0))
         with pytest.raises(Failed, match=DENIED):
             await reader.call(method, **fields)
 

@@ -10,7 +10,7 @@ from typing import Final
 from mosaik.client.connection import Connection
 from mosaik.client.dispatch.calls import STRONG_QUERY
 from mosaik.errors import MosaikError
-from mosaik.protocol.calls.results import Watch
+from mosaik.protocol.calls.results import Observable
 from mosaik.protocol.calls.witness import WitnessReader
 from mosaik.protocol.clients.wire import Request, Requests
 
@@ -38,7 +38,7 @@ class CurrentMember:
     def __init__(self, witness: WitnessReader | None) -> None:
         self.connection: Connection | None = None
         self.is_draining = False
-        self.cluster: Final = Watch(b"")
+        self.cluster: Final = Observable(b"")
         self.seen = 0
         self.seen_directly: tuple[bytes, int] = (b"", 0)
         self.witness: Final = witness

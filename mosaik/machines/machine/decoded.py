@@ -3,9 +3,10 @@
 Theory of operation
 -------------------
 The cache holds *blocks*, which are the values of some cells. A block of immutable values is shared by all
-queries. Any other block has a `Watch`, and is *lent*: a call takes it out of the cache, and puts it back only
-if it is unchanged and no other code holds a part of it. Immutable values that were read one at a time are
-also found by their cells. They are collected in blocks too, so that they leave the cache in small steps.
+queries. Any other block has a `ChangeDetector`, and is *lent*: a call takes it out of the cache, and puts it
+back only if it is unchanged and no other code holds a part of it. Immutable values that were read one at a
+time are also found by their cells. They are collected in blocks too, so that they leave the cache in small
+steps.
 
 A full cache evicts its oldest blocks. Repeated scans of a collection that is larger than the cache would then
 evict each block before its next use. So the blocks of a large collection evict only blocks that have been
@@ -19,8 +20,8 @@ from typing import Any, Final
 
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.state_machine.protocol.long_queries import CacheDict
+from mosaik.state_machine.values.change_detector import ChangeDetector
 from mosaik.state_machine.values.stream import pack
-from mosaik.state_machine.values.watch import Watch
 
 _IDLE_SCANS: Final = 4
 #: The values that were read one at a time form a block when they take this share of the cache.
@@ -41,7 +42,7 @@ class Block:
     __slots__ = ("cells", "is_encoded", "size", "used", "values", "watch")
 
     def __init__(
-        self, cells: list[Cell], values: list[Any], size: int, watch: Watch | None = None
+        self, cells: list[Cell], values: list[Any], size: int, watch: ChangeDetector | None = None
     ) -> None:
         self.cells = cells
         self.is_encoded = not cells or _BYTES.issuperset(map(type, cells))

@@ -208,7 +208,7 @@ def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[An
     pending.set_exception(error)
 
 
-class Watch[T]:
+class Observable[T]:
     """A value, and the futures that wait for it to satisfy a predicate."""
 
     __slots__ = ("_make_error", "_prune_at", "_waiters", "value")

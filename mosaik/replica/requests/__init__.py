@@ -2,7 +2,7 @@
 
 `owner` has one method per kind of request, and connects the rest to the core and the machine.
 
-A command is encoded (`command_codec`) and joins a `request`, if the `accounts` have memory for it. It
+A command is encoded (`command_codec`) and joins a `submission`, if the `accounts` have memory for it. It
 waits in the `queue`, whose `lanes` take turns. `batching` decides when it is sent, and `outcomes` what became
 of it. On the leader, the commands of other members wait in `forwarding`.
 `reads` serves strong queries. `watch_starts` keeps commands from overtaking the start of a watch.

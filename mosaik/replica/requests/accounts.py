@@ -22,7 +22,7 @@ from weakref import ref
 from mosaik.errors import Offline
 from mosaik.protocol.calls.trust import OVERDRAFT, SMALL_CALL, Account, TrustedCalls
 from mosaik.replica.requests.footprint import Footprint
-from mosaik.replica.requests.request import Request
+from mosaik.replica.requests.submission import Submission
 
 #: The bytes of memory of a remote command besides its encoding, and for each byte of the encoding.
 _REMOTE_COMMAND_BYTES: Final = 400
@@ -66,7 +66,7 @@ class Accounts:
             )
 
     def admit(
-        self, request: Request, count: int, size: int, requests: int, sent: int, cause: str
+        self, request: Submission, count: int, size: int, requests: int, sent: int, cause: str
     ) -> None:
         """Raise `Offline` if the application has no room for ``request``.
 
@@ -105,7 +105,7 @@ class Accounts:
                 request.commands,
             )
 
-    def _may_trust(self, request: Request) -> bool:
+    def _may_trust(self, request: Submission) -> bool:
         abandoned = self._trusted.abandoned(request.size)
         overdraft = self._footprint.convert(abandoned.count, abandoned.size, abandoned.count)
         return overdraft < OVERDRAFT * self.limit and self._trusted.may_trust()

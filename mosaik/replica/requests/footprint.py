@@ -28,9 +28,9 @@ from types import FunctionType, ModuleType
 from typing import Final, cast
 from weakref import ref
 
-from mosaik.replica.requests.request import MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Request
+from mosaik.replica.requests.submission import MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Submission
 
-#: The bytes of a `Request` with its lists and callbacks, and of the future of a call.
+#: The bytes of a `Submission` with its lists and callbacks, and of the future of a call.
 _REQUEST_BYTES: Final = 1024
 _FUTURE_BYTES: Final = 200
 #: The bytes that each command adds to its encoding in any case: a `bytes` object and the pointers to it.
@@ -58,10 +58,10 @@ class Footprint:
     """
 
     def __init__(self) -> None:
-        self.latest: ref[Request] | None = None
-        self._large: ref[Request] | None = None
+        self.latest: ref[Submission] | None = None
+        self._large: ref[Submission] | None = None
         #: The value of `latest` at the previous estimate.
-        self._seen: ref[Request] | None = None
+        self._seen: ref[Submission] | None = None
         #: The encoded bytes of the backlog at the previous estimate, and those added since the last sample.
         self._encoded = self._unsampled = 0
         #: The encoded bytes and the bytes of memory of each step, oldest first, and the sums of both.
@@ -72,7 +72,7 @@ class Footprint:
         # Fixed positions could always hit the same kind of command, if a producer alternates between kinds.
         self._random = Random(0)  # noqa: S311 - it only draws samples
 
-    def restart(self, request: Request) -> None:
+    def restart(self, request: Submission) -> None:
         """Begin a new backlog with ``request``."""
         self.latest, self._ratio, self._encoded, self._unsampled = ref(request), 1.0, 0, 0
 
@@ -119,7 +119,7 @@ class Footprint:
         """Return the bytes of memory for commands that are like those of the backlog."""
         return int((size + _COMMAND_BYTES * count) * self._ratio) + _REQUEST_BYTES * requests
 
-    def _measure(self, request: Request) -> float:
+    def _measure(self, request: Submission) -> float:
         """Return a request's bytes of memory per encoded byte. Larger commands are drawn more often."""
         sizes = [len(each) + _COMMAND_BYTES for each in request.payloads]
         ends = [*accumulate(sizes)]
@@ -148,12 +148,12 @@ class Footprint:
         return total
 
 
-def _unfinished(reference: ref[Request] | None) -> Request | None:
+def _unfinished(reference: ref[Submission] | None) -> Submission | None:
     request = None if reference is None else reference()
     return None if request is None or request.is_settled else request
 
 
-def _is_large(request: Request) -> bool:
+def _is_large(request: Submission) -> bool:
     return request.size > MAX_BATCH_BYTES or len(request.payloads) > MAX_BATCH_COMMANDS
 
 

@@ -15,10 +15,15 @@ from collections.abc import Hashable, Iterable
 from typing import Final
 
 from mosaik._util.pace import Pace
-from mosaik.replica.requests.request import MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, SHARED, Request
+from mosaik.replica.requests.submission import (
+    MAX_BATCH_BYTES,
+    MAX_BATCH_COMMANDS,
+    SHARED,
+    Submission,
+)
 
 
-class Lane(deque[Request]):
+class Lane(deque[Submission]):
     """The waiting requests of one source. ``used`` is the number of turns that it has used up."""
 
     source: Hashable = SHARED
@@ -40,10 +45,10 @@ class Lanes:
         self.by_source: Final[OrderedDict[Hashable, Lane]] = OrderedDict()
         self.count = self.in_flight = 0
 
-    def requests(self) -> list[Request]:
+    def requests(self) -> list[Submission]:
         return [request for lane in (self.front, *self.by_source.values()) for request in lane]
 
-    def append(self, request: Request) -> None:
+    def append(self, request: Submission) -> None:
         if not self.count:
             self.pace.expire()
         lane = self.front if request.source is SHARED else self.by_source.get(request.source)
@@ -53,7 +58,7 @@ class Lanes:
         lane.append(request)
         self.count += len(request.payloads)
 
-    def put_back(self, requests: Iterable[Request]) -> None:
+    def put_back(self, requests: Iterable[Submission]) -> None:
         """Put requests that were sent before the waiting ones, in the given order."""
         # The rest of a request that was sent in part is still at the start of its lane.
         heads = {lane[0] for lane in self.by_source.values()}
@@ -91,7 +96,7 @@ class Lanes:
         if not lane and lane is not self.front:
             del self.by_source[lane.source]
 
-    def remove(self, lane: Lane, requests: set[Request]) -> None:
+    def remove(self, lane: Lane, requests: set[Submission]) -> None:
         kept = [each for each in lane if each not in requests]
         lane.clear()
         lane.extend(kept)

@@ -15,7 +15,7 @@ from typing import Final
 from mosaik.errors import QueryOffline
 from mosaik.replica.apply.watchers import Watchers
 from mosaik.replica.requests.lanes import Lanes
-from mosaik.replica.requests.request import APPLICATION, Request
+from mosaik.replica.requests.submission import APPLICATION, Submission
 from mosaik.state_machine.protocol.events import EventPage, EventRequest
 
 #: Seconds between two reads, while no quorum answers.
@@ -32,7 +32,7 @@ class WatchStarts:
     """
 
     def __init__(
-        self, watchers: Watchers, callers: Lanes, resume: Callable[[Request], None]
+        self, watchers: Watchers, callers: Lanes, resume: Callable[[Submission], None]
     ) -> None:
         self._watchers, self._callers, self._resume = watchers, callers, resume
         self._loop: Final = asyncio.get_running_loop()
@@ -56,7 +56,7 @@ class WatchStarts:
             except QueryOffline:
                 await asyncio.sleep(_RETRY_DELAY)
 
-    def pause(self, request: Request) -> None:
+    def pause(self, request: Submission) -> None:
         """Keep a request from being sent until the pending watches have started."""
         request.is_paused, request.after_watch = True, self._last
 

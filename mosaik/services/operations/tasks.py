@@ -11,7 +11,7 @@ from mosaik.protocol.operators.arguments import (
 from mosaik.protocol.reports.tasks import TaskFilter, TaskHealth, TaskReport
 from mosaik.replica.apply.kind import TaskAccess
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.requests.request import OPERATORS
+from mosaik.replica.requests.submission import OPERATORS
 from mosaik.services.operations.timers import catch_up
 
 

@@ -7,7 +7,7 @@ from mosaik.protocol.operators.arguments import check_limit
 from mosaik.protocol.reports.operations import TimerReport
 from mosaik.protocol.reports.sweeps import SweepReport
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.requests.request import OPERATORS
+from mosaik.replica.requests.submission import OPERATORS
 
 
 async def catch_up(running: RunningGroup) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 
 from mosaik.protocol.reports.sweeps import SweepReport, describe_sweep
 from mosaik.replica.lifecycle import RunningGroup
-from mosaik.replica.requests.request import OPERATORS
+from mosaik.replica.requests.submission import OPERATORS
 from mosaik.services.operations.timers import list_sweeps
 
 _REMEDIES: Final = {

@@ -1,8 +1,8 @@
 """`Glance`: shallow copies of the objects in small values, which later show whether those have changed.
 
-For values that come one at a time, this is several times as fast as a `Watch`. But it compares by equality,
-so it overlooks the replacement of a part by an equal one. That is enough to report a mistake, but not to let
-another call use the value.
+For values that come one at a time, this is several times as fast as a `ChangeDetector`. But it compares by
+equality, so it overlooks the replacement of a part by an equal one. That is enough to report a mistake, but
+not to let another call use the value.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -11,8 +11,8 @@ from gc import get_referents
 from typing import Any, Final
 
 from mosaik.encoding.wire_type import allows_extra
+from mosaik.state_machine.values.change_detector import CONSTANT_CLASSES, is_constant
 from mosaik.state_machine.values.shapes import shape_of
-from mosaik.state_machine.values.watch import CONSTANT_CLASSES, is_constant
 
 _ATTRIBUTES, _SLOTS, _DICT, _MAPPING, _ITEMS, _TUPLE, _OTHER = range(7)
 #: This also ends a cycle.

@@ -22,7 +22,7 @@ _logger = get_logger(__name__)
 _CANCEL_TIMEOUT: Final = 5.0
 
 
-class Call(NamedTuple):
+class StoreCall(NamedTuple):
     """A call of a store's method, queued for the store's thread.
 
     That thread runs ``method``, converts the returned value with ``consume``, and sets the future ``result``.
@@ -37,11 +37,11 @@ class BlockingRunner:
     """A dedicated thread that runs the calls of one `Storage` from a queue, in order."""
 
     def __init__(self, name: str) -> None:
-        self._calls: SimpleQueue[tuple[Call, Context] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[StoreCall, Context] | None] = SimpleQueue()
         self._thread = Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
-    def submit(self, call: Call) -> None:
+    def submit(self, call: StoreCall) -> None:
         self._calls.put((call, copy_context()))  # An event loop passes the context on, too.
 
     def stop(self) -> None:
@@ -71,7 +71,7 @@ class LoopRunner:
         self._thread = Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
-    def submit(self, call: Call) -> None:
+    def submit(self, call: StoreCall) -> None:
         asyncio.run_coroutine_threadsafe(self._await(call), self._loop)
 
     def stop(self) -> None:
@@ -86,7 +86,7 @@ class LoopRunner:
                 self._thread.name,
             )
 
-    async def _await(self, call: Call) -> None:
+    async def _await(self, call: StoreCall) -> None:
         task = asyncio.current_task()
         assert task is not None
         store_tasks.add(task)  # This also keeps it alive: the loop has only a weak reference.

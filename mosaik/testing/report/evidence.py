@@ -17,7 +17,7 @@ from mosaik.testing.checks.durability import AcknowledgedCommandLost
 from mosaik.testing.linearizability import NotLinearizable
 from mosaik.testing.report.logs import Record, first_errors
 from mosaik.testing.report.masking import Mask, mask_for
-from mosaik.testing.report.timeline import MAX_KEPT, Call, Event, Outcome, Timeline
+from mosaik.testing.report.timeline import MAX_KEPT, Event, Outcome, RecordedCall, Timeline
 
 #: The number of characters shown of a request or result, and of an error.
 _MAX_VALUE: Final = 160
@@ -106,7 +106,7 @@ def _causes(error: BaseException) -> list[BaseException]:
     return list(with_causes(error))
 
 
-def _offending(calls: Sequence[Call], error: BaseException) -> list[Call]:
+def _offending(calls: Sequence[RecordedCall], error: BaseException) -> list[RecordedCall]:
     """Return the recorded calls that `error` is about, so that the report can highlight them.
 
     These are the commands that were lost, the operations that are not linearizable, or the call that raised.
@@ -172,7 +172,7 @@ def _quote(record: Record, mask: Mask) -> str:
     return _shorten(mask(text), _MAX_ERROR)
 
 
-def _describe_call(call: Call, mask: Mask) -> str:
+def _describe_call(call: RecordedCall, mask: Mask) -> str:
     reply = repr(call.result) if call.outcome == "acknowledged" else call.result.partition("\n")[0]
     request = repr(call.request) if call.client is None else f"{call.client}: {call.request!r}"
     entry = "" if call.index is None else f" (entry {call.index})"

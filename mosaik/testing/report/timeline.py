@@ -36,7 +36,7 @@ class Event(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Call:
+class RecordedCall:
     """A call through a `Recorder`. `result` is the error's text unless the call was acknowledged."""
 
     operation_id: int
@@ -72,7 +72,7 @@ class Timeline:
         self.began_on_wall_clock: Final = time.time()
         self.lanes: Final[dict[str, Lane]] = {}
         self.events: Final = deque[Event](maxlen=MAX_KEPT)
-        self.calls: Final = deque[Call](maxlen=MAX_KEPT)
+        self.calls: Final = deque[RecordedCall](maxlen=MAX_KEPT)
 
     @property
     def is_running(self) -> bool:
@@ -151,12 +151,14 @@ def forget_stopped(keep: int = 0) -> None:
         recent.remove(timeline)
 
 
-def begin_call(operation_id: int, request: Any, client: Hashable, *, is_command: bool) -> Call:
+def begin_call(
+    operation_id: int, request: Any, client: Hashable, *, is_command: bool
+) -> RecordedCall:
     """Add a call to the timeline of each running cluster, or else of the latest cluster.
 
     A recorder does not know its cluster, since the test may build its own `Client` or `Group`.
     """
-    call = Call(operation_id, request, client, is_command, time.monotonic())
+    call = RecordedCall(operation_id, request, client, is_command, time.monotonic())
     for timeline in [each for each in recent if each.is_running] or recent[-1:]:
         timeline.calls.append(call)
     return call

@@ -7,7 +7,7 @@ import pytest
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown
 from mosaik.primitives.position import Index, IndexRange
 from mosaik.protocol.calls.results import Pending
-from mosaik.replica.requests.request import MAX_BATCH_COMMANDS
+from mosaik.replica.requests.submission import MAX_BATCH_COMMANDS
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 
 TRANSFER = "leadership is being transferred"

@@ -9,7 +9,13 @@ import pytest
 from mosaik._util.pace import Pace
 from mosaik.errors import Offline
 from mosaik.protocol.calls.results import Pending
-from mosaik.replica.requests.request import APPLICATION, LIBRARY, RENEWALS, Request, resolve_feeds
+from mosaik.replica.requests.submission import (
+    APPLICATION,
+    LIBRARY,
+    RENEWALS,
+    Submission,
+    resolve_feeds,
+)
 from tests.planting import skips
 from tests.replica.requests.pipeline_harness import A1, PipelineHarness, outcome
 
@@ -107,7 +113,7 @@ async def test_paused_request_holds_up_only_its_own_source() -> None:
 def feed(harness: PipelineHarness, name: str, source: str = APPLICATION) -> Pending[Any]:
     pending: Pending[Any] = Pending()
     if not harness.queue.join_last(source, "feed", name, name.encode(), pending):
-        request = Request([name], [name.encode()], [pending], resolve_feeds, is_feed=True)
+        request = Submission([name], [name.encode()], [pending], resolve_feeds, is_feed=True)
         request.is_open, request.kind, request.source = True, "feed", source
         harness.enqueue(request)
     return pending

@@ -4,7 +4,7 @@ from typing import Any
 
 from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.protocol.calls.results import Pending
-from mosaik.replica.requests.request import Request, resolve_each
+from mosaik.replica.requests.submission import Submission, resolve_each
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 
 
@@ -35,7 +35,7 @@ async def test_refused_rest_goes_to_the_next_leader_after_the_accepted_part_is_a
 async def test_accepted_part_is_never_reported_as_not_applied() -> None:
     harness = PipelineHarness()
     futures: list[Pending[Any]] = [Pending(), Pending()]
-    harness.enqueue(Request(["a", "b"], [b"a", b"b"], futures, resolve_each))
+    harness.enqueue(Submission(["a", "b"], [b"a", b"b"], futures, resolve_each))
     later = harness.submit("c")
     token = harness.send()
     harness.accepted(token, first=3, term=1, applied=2, count=1)

@@ -10,7 +10,7 @@ from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.primitives.position import IndexRange
 from mosaik.protocol.calls.results import Pending
 from mosaik.replica.requests.batching import MAX_INFLIGHT_BYTES
-from mosaik.replica.requests.request import MAX_BATCH_BYTES
+from mosaik.replica.requests.submission import MAX_BATCH_BYTES
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.support.members import DISKLESS, Members
 from tests.support.probes import port_of

@@ -16,10 +16,10 @@ from mosaik.replica.requests.batching import (
     MAX_FILL_DELAY,
 )
 from mosaik.replica.requests.outcomes import InFlight
-from mosaik.replica.requests.request import (
+from mosaik.replica.requests.submission import (
     MAX_BATCH_BYTES,
     MAX_BATCH_COMMANDS,
-    Request,
+    Submission,
     resolve_whole,
 )
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
@@ -343,7 +343,7 @@ def submit_long(
 
     payloads = [each.encode() for each in commands]
     harness.enqueue(
-        Request(
+        Submission(
             commands,
             payloads,
             [pending],

@@ -10,7 +10,7 @@ import pytest
 from mosaik.errors import Offline
 from mosaik.machines import Counter
 from mosaik.protocol.calls.results import Pending
-from mosaik.replica.requests.request import APPLICATION, Request, resolve_feeds
+from mosaik.replica.requests.submission import APPLICATION, Submission, resolve_feeds
 from tests.replica.requests.pipeline_harness import A1, B2, PipelineHarness, outcome
 from tests.support.members import STABLE, Members
 from tests.support.probes import requests_of
@@ -35,7 +35,7 @@ EVENTS: Final[dict[str, Callable[[PipelineHarness, int], object]]] = {
 def feed_shared(harness: PipelineHarness, name: str) -> Pending[Any]:
     pending: Pending[Any] = Pending()
     if not harness.queue.join_last(APPLICATION, None, name, name.encode(), pending):
-        request = Request([name], [name.encode()], [pending], resolve_feeds, is_feed=True)
+        request = Submission([name], [name.encode()], [pending], resolve_feeds, is_feed=True)
         request.is_open = True
         harness.enqueue(request)
     return pending

@@ -14,7 +14,7 @@ from mosaik.errors import CorruptEntry
 from mosaik.groups import Pending
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef, WriteBatch
-from mosaik.replica.requests.request import Request, resolve_each
+from mosaik.replica.requests.submission import Submission, resolve_each
 from mosaik.replica.sessions.session_table import SessionImage
 from mosaik.replica.snapshots.contents import Capture
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -92,7 +92,7 @@ class Replica(Runtime):
 async def test_command_in_flight_across_install_has_unknown_outcome() -> None:
     replica = Replica()
     pending: Pending[Any] = Pending(loop=asyncio.get_running_loop())
-    request = Request([ONE], [b"one"], [pending], resolve_each)
+    request = Submission([ONE], [b"one"], [pending], resolve_each)
     replica.requests._submit(request)
 
     def accept(effects: Effects, inputs: Sequence[Input]) -> None:

@@ -14,7 +14,7 @@ from mosaik.protocol.calls.results import Pending
 from mosaik.protocol.clients.wire import Kind, Outcome, Request
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.requests.reads import ReadQueue
-from mosaik.replica.requests.request import Outcomes
+from mosaik.replica.requests.submission import Outcomes
 from mosaik.services.server.gathering import Gathering
 from mosaik.transport import CloseReason
 from tests.client.raw_links import LIMITS, close_code, frame, raw_link, receive

@@ -26,7 +26,7 @@ from mosaik.replica.log.repair_fetch import RepairFetcher
 from mosaik.replica.requests.outcomes import InFlight
 from mosaik.replica.requests.owner import Requests
 from mosaik.replica.requests.reads import ReadQueue
-from mosaik.replica.requests.request import Request
+from mosaik.replica.requests.submission import Submission
 from mosaik.replica.sessions.keys.table import KeyTable
 from mosaik.replica.sessions.session_table import CachedResult, SessionTable
 from tests.planting import returns
@@ -67,10 +67,10 @@ def proposal_is_matched_by_index_only(patch: pytest.MonkeyPatch) -> None:
 def unknown_outcome_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
     """The caller is told that a command was not applied, although it may be."""
 
-    def mark_unknown(request: Request, reason: str) -> None:
+    def mark_unknown(request: Submission, reason: str) -> None:
         request.fail(lambda: Offline(f"rejected: {reason}", request.commands))
 
-    patch.setattr(Request, "mark_unknown", mark_unknown)
+    patch.setattr(Submission, "mark_unknown", mark_unknown)
 
 
 @bug(Property.LIVENESS, seeds=3)
@@ -93,10 +93,10 @@ def every_second_command_is_rejected(patch: pytest.MonkeyPatch) -> None:
 def unknown_outcome_is_never_reported(patch: pytest.MonkeyPatch) -> None:
     """The affected caller waits forever, while all others are served."""
 
-    def mark_unknown(request: Request, reason: str) -> None:
+    def mark_unknown(request: Submission, reason: str) -> None:
         """Leave the request pending."""
 
-    patch.setattr(Request, "mark_unknown", mark_unknown)
+    patch.setattr(Submission, "mark_unknown", mark_unknown)
 
 
 @bug(Property.LINEARIZABLE, seeds=10, ignored={Property.READ_LINEARIZABLE})
@@ -322,7 +322,7 @@ def session_retry_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
 def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     """`execute_many` returns before the remaining commands are committed."""
 
-    def applied(request: Request, index: int, results: Sequence[Any], **options: bool) -> None:
+    def applied(request: Submission, index: int, results: Sequence[Any], **options: bool) -> None:
         if request._is_whole and not (request.is_feed or request.wrap or request.futures[0].done()):
             count = len(request.commands)
             request.futures[0].set_result(
@@ -330,8 +330,8 @@ def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
             )
         original(request, index, results, **options)
 
-    original = Request.on_applied
-    patch.setattr(Request, "on_applied", applied)
+    original = Submission.on_applied
+    patch.setattr(Submission, "on_applied", applied)
 
 
 @bug(Property.SESSION_RESULT_KEPT, seeds=20, faults={"connection reset": 20.0}, clients=16)

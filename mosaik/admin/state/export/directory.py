@@ -20,7 +20,7 @@ from mosaik._util.given_paths import check_path
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.admin.state.export.columns import Kind
 from mosaik.admin.state.export.formats import WRITERS, Writer, write_csv
-from mosaik.admin.state.export.table import Table
+from mosaik.admin.state.export.table import ExportTable
 from mosaik.encoding.tabular import KEY_COLUMN, json_scalar
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
 from mosaik.machines.machine.inspection.attributes import Attributes, unknown_attribute
@@ -76,7 +76,7 @@ def write_directory(
         with ExitStack() as cleanup:
             for label, name in names.items():
                 path = directory / f"{label}.{format}"
-                table = Table(attributes, name, plain)
+                table = ExportTable(attributes, name, plain)
                 drafts[path] = draft_of(path)
                 with open(drafts[path], "xb", opener=open_movable) as file:
                     cleanup.callback(drafts[path].unlink, missing_ok=True)
@@ -123,7 +123,7 @@ def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
 
 
 def _write_file(
-    file: BinaryIO, table: Table, write: Writer, label: str, progress: ProgressTracker
+    file: BinaryIO, table: ExportTable, write: Writer, label: str, progress: ProgressTracker
 ) -> None:
     """Write one attribute's table to a file, and sync the file."""
     is_complete = False
@@ -150,7 +150,7 @@ def _write_file(
     sync_file(file.fileno())
 
 
-def _find_surrogate(table: Table) -> str:
+def _find_surrogate(table: ExportTable) -> str:
     """Describe the first cell of text that has no UTF-8 form."""
     for batch in table.batches():
         for row in zip(*batch, strict=True):
@@ -162,7 +162,7 @@ def _find_surrogate(table: Table) -> str:
     return "the name of a column"
 
 
-def _attempt(file: BinaryIO, table: Table, write: Writer, advance: ProgressCallback) -> bool:
+def _attempt(file: BinaryIO, table: ExportTable, write: Writer, advance: ProgressCallback) -> bool:
     """Write a table with the column types that its first batch of rows needs.
 
     Returns False if a later batch needs wider types. The file must then be written again.

@@ -1,4 +1,4 @@
-"""`Table`: arranges one attribute of a machine's state in columns, to export it in batches of rows."""
+"""`ExportTable`: arranges one attribute of a machine's state in columns, to export it in batches of rows."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -21,7 +21,7 @@ _MAX_FIELDS: Final = 1000
 type _Rows = list[tuple[Any, Any]]
 
 
-class Table:
+class ExportTable:
     """One attribute of a machine's state, arranged as a table for export.
 
     The table has a column for the keys, and a column for each field of the values. Values without fields

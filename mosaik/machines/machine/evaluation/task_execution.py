@@ -15,12 +15,12 @@ from mosaik.errors import ConfigError, MosaikError, PurgeIncomplete, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.processes.group_calls import GroupCalls
 from mosaik.machines.machine.processes.messages import (
-    Call,
     GroupCall,
     OtherRelease,
     PurgeRequest,
     Raised,
     Returned,
+    RunTask,
 )
 from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, own_key
@@ -190,11 +190,11 @@ class Execution:
     async def _call_in_process(self, call: bytes) -> _Ending:
         codec, group = self._runner.definition.command_codec, self._run.group
 
-        async def make_call() -> Call:
+        async def make_call() -> RunTask:
             await self.before_call()
             # The child does not know the spec under which the stored call must be read.
             current = codec.encode(self._runner.read_command(call))
-            return Call(with_group(self._run, None), current, group.node_name, active_context())
+            return RunTask(with_group(self._run, None), current, group.node_name, active_context())
 
         async def answer(call: GroupCall | PurgeRequest) -> object:
             if isinstance(call, PurgeRequest):

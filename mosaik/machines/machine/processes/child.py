@@ -29,13 +29,13 @@ from mosaik.machines.machine.processes.messages import (
     GREETING,
     MAIN_ALIAS,
     PROCESS_NAME,
-    Call,
     GroupCall,
     OtherRelease,
     Prepare,
     PurgeRequest,
     Raised,
     Returned,
+    RunTask,
     encode,
     read_frame,
     write_frame,
@@ -179,7 +179,9 @@ def _prepare(node: _Node, preparation: Prepare) -> tuple[Definition, GroupCalls]
     return definition, GroupCalls(machine)
 
 
-def _run(node: _Node, definition: Definition, calls: GroupCalls, call: Call) -> Returned | Raised:
+def _run(
+    node: _Node, definition: Definition, calls: GroupCalls, call: RunTask
+) -> Returned | Raised:
     enter_context(call.trace_context)
     group = _Group(node, calls, call.node_name)
     try:

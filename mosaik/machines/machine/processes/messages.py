@@ -49,7 +49,7 @@ class Prepare(NamedTuple):
     origin: bytes
 
 
-class Call(NamedTuple):
+class RunTask(NamedTuple):
     """Asks the child to run a task.
 
     The child sends any number of `GroupCall` and `PurgeRequest`, and then `Returned` or `Raised`.

@@ -8,12 +8,12 @@ from weakref import WeakValueDictionary
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.processes.handle import ChildProcess
 from mosaik.machines.machine.processes.messages import (
-    Call,
     GroupCall,
     OtherRelease,
     PurgeRequest,
     Raised,
     Returned,
+    RunTask,
 )
 
 #: The seconds that a child has to import the application, and the seconds after which an idle child ends.
@@ -56,7 +56,7 @@ class ProcessPool:
     async def run(
         self,
         name: str,
-        make_call: Callable[[], Awaitable[Call]],
+        make_call: Callable[[], Awaitable[RunTask]],
         answer: Callable[[GroupCall | PurgeRequest], Awaitable[object]],
     ) -> Returned | Raised | OtherRelease:
         """Run the task `name` in a child process, and return the child's final reply.

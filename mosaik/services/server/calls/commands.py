@@ -16,7 +16,7 @@ from mosaik.errors import (
 from mosaik.protocol.calls.encoded_result import EncodedResult
 from mosaik.protocol.clients.outcome_codec import OutcomeCodec
 from mosaik.protocol.clients.wire import MAX_BATCH, Outcome
-from mosaik.replica.requests.request import Outcomes, count_fitting
+from mosaik.replica.requests.submission import Outcomes, count_fitting
 from mosaik.replica.sessions.idempotency import KeysFull
 from mosaik.replica.sessions.session_table import CachedResult, Deferred, Skipped
 from mosaik.services.server.admission import report_if_denied

@@ -8,7 +8,7 @@ from typing import Any
 from mosaik.errors import ProtocolViolation
 from mosaik.protocol.clients.outcome_codec import OutcomeCodec
 from mosaik.protocol.clients.wire import MAX_URGENT, MAX_URGENT_BYTES, Outcome, Reply
-from mosaik.replica.requests.request import RENEWALS, Outcomes
+from mosaik.replica.requests.submission import RENEWALS, Outcomes
 from mosaik.services.server.admission import report_if_denied
 from mosaik.services.server.calls.checker import CommandChecker
 from mosaik.services.server.calls.commands import is_error_result

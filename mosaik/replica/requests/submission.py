@@ -89,7 +89,7 @@ class Outcomes(NamedTuple):
     error: Callable[[Sequence[Any]], MosaikError] | None = None
 
 
-class Request:
+class Submission:
     """Commands that were submitted together. Their outcomes are reported in order, each once.
 
     Args:
@@ -126,7 +126,7 @@ class Request:
     #: When it was submitted, on the monotonic clock.
     queued_at = 0.0
     #: For the attempt of a session: does the work of `split`.
-    on_split: Callable[[int], Request] | None = None
+    on_split: Callable[[int], Submission] | None = None
     #: For the same: fails the request if it would be late; see `OwnSession`.
     fail_if_late: Callable[[float, Pace, bool], None] | None = None
     #: Why the request was rejected, or has an unknown outcome.
@@ -139,7 +139,7 @@ class Request:
         commands: list[Any],
         payloads: list[bytes],
         futures: list[Pending[Any]],
-        report: Callable[[Request, Outcomes], None],
+        report: Callable[[Submission, Outcomes], None],
         *,
         is_whole: bool = False,
         is_feed: bool = False,
@@ -181,7 +181,7 @@ class Request:
         self.futures.append(pending)
         return True
 
-    def split_off(self, count: int) -> Request:
+    def split_off(self, count: int) -> Submission:
         """Return the request to which the first ``count`` commands belong, once the leader appended them.
 
         That is normally this request. But calls of ``feed`` that share a request move to a new one. Those
@@ -195,7 +195,7 @@ class Request:
         self.sent -= count
         return head
 
-    def split(self, count: int) -> Request:
+    def split(self, count: int) -> Submission:
         """Return the request to which the next ``count`` commands belong, which are to be sent alone.
 
         That is a new request if they are calls that only share this one.
@@ -204,11 +204,11 @@ class Request:
             return self.on_split(count)
         return self.cut(count) if self.is_feed and not self._is_whole else self
 
-    def cut(self, count: int) -> Request:
+    def cut(self, count: int) -> Submission:
         """Move the first ``count`` calls, each of which has its own future, to a new request."""
         commands, payloads, futures = self.commands, self.payloads, self.futures
         lists = commands[:count], payloads[:count], futures[:count]
-        head = Request(*lists, self._report, is_feed=self.is_feed)
+        head = Submission(*lists, self._report, is_feed=self.is_feed)
         head.source, head.account, head.counters = self.source, self.account, self.counters
         head.queued_at = self.queued_at
         # An earlier attempt of a session may share the old lists.
@@ -292,7 +292,7 @@ class Request:
             self._report(self, outcomes)
 
 
-def resolve_each(request: Request, outcomes: Outcomes) -> None:
+def resolve_each(request: Submission, outcomes: Outcomes) -> None:
     """Resolve the future of each command with its own outcome."""
     start, stop, first, results, error = outcomes
     futures = request.futures[start:stop]
@@ -317,7 +317,7 @@ def resolve_each(request: Request, outcomes: Outcomes) -> None:
             pending.set_result(applied)
 
 
-def resolve_executions(request: Request, outcomes: Outcomes) -> None:
+def resolve_executions(request: Submission, outcomes: Outcomes) -> None:
     """Resolve the futures as `resolve_each` does, and warn of a result that nobody awaits."""
     start, stop, _, _, error = outcomes
     if error is None:  # asyncio itself logs an error that nobody retrieves.
@@ -325,7 +325,7 @@ def resolve_executions(request: Request, outcomes: Outcomes) -> None:
     resolve_each(request, outcomes)
 
 
-def resolve_feeds(request: Request, outcomes: Outcomes) -> None:
+def resolve_feeds(request: Submission, outcomes: Outcomes) -> None:
     """Resolve the future of each command with the index at which the leader has appended it."""
     start, stop, first, _, error = outcomes
     if error is not None:
@@ -336,7 +336,7 @@ def resolve_feeds(request: Request, outcomes: Outcomes) -> None:
             pending.set_result(Index(index))
 
 
-def resolve_whole(*, many: bool, feed: bool) -> Callable[[Request, Outcomes], None]:
+def resolve_whole(*, many: bool, feed: bool) -> Callable[[Submission, Outcomes], None]:
     """Return the callback that resolves the single future of a request with its commands' outcomes.
 
     The future completes with the last command, or with the first one that fails. With ``feed``, it gets no
@@ -344,7 +344,7 @@ def resolve_whole(*, many: bool, feed: bool) -> Callable[[Request, Outcomes], No
     """
     results: list[Any] = []
 
-    def report(request: Request, outcomes: Outcomes) -> None:
+    def report(request: Submission, outcomes: Outcomes) -> None:
         if not feed and outcomes.error is None:
             report_unawaited("execute_many", request.futures, request.commands)
         pending, last = request.futures[0], outcomes.first + outcomes.stop - outcomes.start - 1

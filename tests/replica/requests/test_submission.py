@@ -13,13 +13,13 @@ from mosaik.replica.requests.batching import (
     FILLED_COMMANDS,
     MAX_FILL_DELAY,
 )
-from mosaik.replica.requests.request import (
+from mosaik.replica.requests.submission import (
     _MAX_JOINED_BYTES,
     APPLICATION,
     MAX_BATCH_COMMANDS,
     RENEWALS,
     Outcomes,
-    Request,
+    Submission,
     resolve_each,
 )
 from tests.replica.requests.pipeline_harness import A1, PipelineHarness, outcome
@@ -28,7 +28,7 @@ from tests.support.members import DISKLESS, Members
 
 def submit(harness: PipelineHarness, count: int) -> list[Outcomes]:
     reported: list[Outcomes] = []
-    harness.enqueue(Request([], [b"x"] * count, [], lambda _, each: reported.append(each)))
+    harness.enqueue(Submission([], [b"x"] * count, [], lambda _, each: reported.append(each)))
     return reported
 
 
@@ -82,7 +82,7 @@ def execute(harness: PipelineHarness, payload: bytes) -> Pending[Any]:
     """Submit a command as `Group.execute` does."""
     pending: Pending[Any] = Pending()
     if not harness.queue.join_last(APPLICATION, None, payload, payload, pending):
-        calls = Request([payload], [payload], [pending], resolve_each)
+        calls = Submission([payload], [payload], [pending], resolve_each)
         calls.is_open = True
         harness.enqueue(calls)
     return pending
@@ -123,7 +123,7 @@ async def test_urgent_request_passes_a_full_window_and_refused_commands_are_rese
     harness = PipelineHarness()
     harness.submit(*(letter * 128 * 1024 for letter in "abcd"), "e")
     first = harness.send()
-    urgent = Request(["u"], [b"u"], [Pending()], resolve_each)
+    urgent = Submission(["u"], [b"u"], [Pending()], resolve_each)
     urgent.source = RENEWALS
     harness.enqueue(urgent)
     second = harness.send()

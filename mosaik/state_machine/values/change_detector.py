@@ -1,4 +1,4 @@
-"""`Watch`: tells quickly whether any of many decoded values has changed, or is still in use elsewhere.
+"""Tells quickly whether any of many decoded values has changed, or is still in use elsewhere.
 
 Theory of operation
 -------------------
@@ -44,7 +44,7 @@ _MAX_CONSTANT_CLASSES: Final = 1024
 
 
 def is_constant(value: Any, trusts_frozen: bool, depth: int = 0) -> bool:
-    """Return True if nothing in a value can change. See `Watch` for `trusts_frozen`."""
+    """Return True if nothing in a value can change. See `ChangeDetector` for `trusts_frozen`."""
     cls: Any = value.__class__
     shape = None if cls in CONSTANT_CLASSES else shape_of(cls)
     if (
@@ -84,7 +84,7 @@ def _keys_of(dicts: list[Any]) -> list[Any]:
     return keys
 
 
-class Watch:
+class ChangeDetector:
     """Remembers the contents of freshly decoded values. Only one thread at a time may use it.
 
     With `trusts_frozen`, an object that only `object.__setattr__` could change is not watched. `check`
@@ -235,5 +235,7 @@ class Watch:
         counts = [count - _OWN_REFERENCES - 1 for count in map(getrefcount, values)]
         if is_unchanged and sum(counts) == holders:
             return [*map(gt, counts, repeat(0))]
-        watches = (Watch([values[at]], self._trusts_frozen, check) for at in range(len(values)))
+        watches = (
+            ChangeDetector([values[at]], self._trusts_frozen, check) for at in range(len(values))
+        )
         return [watch.count_holders(check) > 1 for watch in watches]  # One holder is `values`.
