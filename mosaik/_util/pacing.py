@@ -21,18 +21,18 @@ _WINDOW_GROWTH: Final = 8
 
 
 class Backoff:
-    """Pauses in seconds that double from ``first`` up to ``longest``."""
+    """Pauses in seconds that double from ``first`` up to ``longest``. ``pause`` is the upcoming one."""
 
     def __init__(self, first: float, longest: float) -> None:
-        self._first = self._pause = min(first, longest)
+        self._first = self.pause = min(first, longest)
         self._longest = longest
 
     def next(self) -> float:
-        pause, self._pause = self._pause, min(2 * self._pause, self._longest)
+        pause, self.pause = self.pause, min(2 * self.pause, self._longest)
         return pause
 
     def reset(self) -> None:
-        self._pause = self._first
+        self.pause = self._first
 
 
 def pause_after(waited: float) -> float:

@@ -368,7 +368,7 @@ class _LastWarning(NamedTuple):
     """The time of the last warning and the interval until the next, in seconds."""
 
     at: float
-    interval: float
+    interval: Backoff
 
 
 class DialLog:
@@ -394,17 +394,19 @@ class DialLog:
         """Reset the warning interval of an address after a successful dial."""
         for cause in DialCause:
             if (last := self._warnings.get((address, cause))) is not None:
-                self._warnings[address, cause] = last._replace(interval=_INITIAL_INTERVAL)
+                last.interval.reset()
 
     def _is_due(self, address: str, cause: DialCause) -> bool:
         now, last = self._clock(), self._warnings.get((address, cause))
-        if last is not None and now < last.at + last.interval:
+        if last is not None and now < last.at + last.interval.pause:
             return False
         if address not in self._bootstrap:
             if now < self._next_announced:
                 return False
             self._next_announced = now + _ANNOUNCED_INTERVAL
-        interval = _INITIAL_INTERVAL if last is None else min(2 * last.interval, _MAX_INTERVAL)
+        if last is not None:
+            last.interval.next()
+        interval = Backoff(_INITIAL_INTERVAL, _MAX_INTERVAL) if last is None else last.interval
         self._warnings[address, cause] = _LastWarning(now, interval)
         if len(self._warnings) > _MAX_FAILURES:
             del self._warnings[next(iter(self._warnings))]

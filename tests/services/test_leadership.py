@@ -228,4 +228,4 @@ async def test_delay_restarts_with_new_bond_and_doubles_with_each_move(misplaced
     async with asyncio.timeout(60):
         while leader.is_leader:
             await mover._move(running)
-    assert mover._plans[running].delay >= 2 * delay
+    assert mover._plans[running].backoff.pause >= 2 * delay
