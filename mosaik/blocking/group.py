@@ -198,10 +198,7 @@ class Group[C, Q, R](Executing[aio.Group[C, Q, R], C, R]):
         *,
         timeout: Seconds | None = None,
     ) -> QueryResultAt[Any]:
-        """Run a query like `query`, and also return the log index of the state that it read.
-
-        The returned object has the query's result in ``.result``, and the index in ``.state_position``.
-        """
+        """Run a query, and also return the log index of the state; see `mosaik.Group.query_at`."""
         limit = self._limit(query_failure, timeout, query=query)
         return call(
             self, lambda group: group.query_at(query, consistency, timeout=timeout), limit=limit

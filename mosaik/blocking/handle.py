@@ -185,7 +185,7 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
     def execute_many(
         self, commands: Sequence[Any], *, timeout: Seconds | None = None
     ) -> AppliedRange[Any]:
-        """Replicate several commands in order, each exactly once."""
+        """Replicate commands in order; see `mosaik.Group.execute_many` and `mosaik.Client.execute_many`."""
 
         def work(target: Any) -> Any:
             return target.execute_many(commands, timeout=timeout)
