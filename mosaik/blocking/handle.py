@@ -1,4 +1,4 @@
-"""The base class of blocking *handles*, and the helpers that derive their methods from asynchronous ones.
+"""The base class of blocking handles, and the helpers that derive their methods from asynchronous ones.
 
 A handle wraps an asynchronous object, which runs on an event loop in mosaik's background thread.
 

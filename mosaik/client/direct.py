@@ -1,7 +1,7 @@
-"""Lets a blocking client send a query from the caller's own thread, on a second, *direct* connection.
+"""Lets a blocking client send a query from the caller's own thread, on a second connection.
 
-This is done only for a *lone* query, which is one that is made while no other call is unfinished. All other
-calls go through the `Dispatcher`, which runs on the event loop's thread.
+This is done only for a lone query; see `mosaik.client.dispatch.intake`. All other calls go through the
+`Dispatcher`, which runs on the event loop's thread.
 
 Theory of operation
 -------------------

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-The group keeps a lease for at least its TTL after a confirmed grant or renewal was *sent*. So the
+The group keeps a lease for at least its TTL after a confirmed grant or renewal was sent. So the
 holder reads its monotonic clock before it sends one, and trusts the lease for `TRUSTED_FRACTION` of
 the TTL from then. The margin covers a leader whose clock runs faster than the holder's.
 

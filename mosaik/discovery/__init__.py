@@ -1,8 +1,7 @@
 """Peer discovery: the nodes of a network gossip signed entries that describe them.
 
 An entry lists a node's addresses, groups, tags and tickets. Each node holds the entries of all
-peers in its `Catalog`, and exchanges updates with a few of them, its *neighbours*. `Discovery` is
-the entry point.
+peers in its `Catalog`, and exchanges updates with a few neighbours. `Discovery` is the entry point.
 """
 
 from mosaik.discovery.catalog import Catalog

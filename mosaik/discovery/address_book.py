@@ -1,9 +1,9 @@
 """The last known addresses of the members of this node's groups.
 
-The *catalog*, discovery's table of known peers, drops a peer that departs or stays silent for a few minutes,
-and a starting node knows only its bootstrap addresses. If the bootstrap nodes are permanently gone, two live
-members could never find each other again. The address book therefore keeps members' addresses, on disk if the
-node has a data directory. The dialler tries them while they are missing from the catalog.
+The `Catalog` drops a peer that departs or stays silent for a few minutes, and a starting node knows only its
+bootstrap addresses. If the bootstrap nodes are permanently gone, two live members could never find each other
+again. The address book therefore keeps members' addresses, on disk if the node has a data directory. The
+dialler tries them while they are missing from the catalog.
 
 Any peer can claim to be in a group, under any number of keys. A member that has proved over a connection that
 it holds the group key is *verified*, and is therefore never evicted in favour of an unverified one.

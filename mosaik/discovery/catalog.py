@@ -1,4 +1,4 @@
-"""The table of known peers, and the rules for accepting an *entry*: a peer's signed description of itself.
+"""The table of known peers, and the rules for accepting a `PeerEntry`.
 
 The table is copied on write, and only if a snapshot was taken.
 

@@ -1,7 +1,4 @@
-"""The settings of discovery, the gossip by which nodes find each other.
-
-Each node announces a signed description of itself, its *entry*, and keeps those of its peers in a *catalog*.
-"""
+"""The settings of discovery, the gossip by which nodes find each other."""
 
 import msgspec
 

@@ -1,8 +1,8 @@
-"""The background task that keeps a node connected to enough *neighbours*, the peers that it gossips with.
+"""The background task that keeps a node connected to enough neighbours; see `GossipPeer`.
 
-Peers from the *catalog*, the table of all known peers, are dialled until the node has `min_neighbours` links.
-Three kinds of target are dialled regardless of that number, because they reconnect a network whose parts have
-dropped each other from their catalogs:
+Peers from the `Catalog` are dialled until the node has `min_neighbours` links. Three kinds of target are
+dialled regardless of that number, because they reconnect a network whose parts have dropped each other from
+their catalogs:
 
 * Bootstrap addresses.
 * Members of this node's groups that are missing from the catalog (see `AddressBook`), and also the

@@ -1,8 +1,4 @@
-"""A node's discovery service, which gossips a signed description (*entry*) of each node to all others.
-
-The *catalog* holds the entries of all known peers. A node's *neighbours* are the few peers with which it
-gossips directly.
-"""
+"""A node's discovery service, which gossips each node's `PeerEntry` to all others and keeps the `Catalog`."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""The events that report changes in the *catalog*, a node's table of known peers, and their iterator."""
+"""The events that report changes in a node's `Catalog`, and their iterator."""
 
 import asyncio
 from collections import deque

@@ -1,10 +1,8 @@
-"""The gossip protocol, which spreads each node's signed description (*entry*) and its notice of departure.
-
-A node gossips directly with a few peers, its *neighbours*. Its *catalog* holds all the entries that it knows.
+"""The gossip protocol, which spreads each node's `PeerEntry` and its notice of departure.
 
 Theory of operation
 -------------------
-Each node keeps links with a few neighbours. On a new link both sides send their whole catalog.
+Each node keeps links with a few neighbours. On a new link both sides send their whole `Catalog`.
 After that, a node forwards only updates that are new to it: an entry that its table accepts, or a
 departure newer than the one it knows. An update is new only once, so every flood terminates. It is
 forwarded to all neighbours except its source. Signatures are verified before forwarding, so a
@@ -18,9 +16,9 @@ queued updates are discarded. Senders therefore pace the updates that they forwa
 after its link has closed, because the last message on a link is a departure, or a list of other peers to
 dial. Nothing in this module blocks on a peer.
 
-Anyone can gossip, so all of it shares a twentieth of the event loop's time. Entries with a *badge*, which is
-evidence of a group key that this node has too (see `mosaik.transport.badges`), do not wait for that budget.
-They go to the front of every queue, and displace other peers from a full catalog.
+Anyone can gossip, so all of it shares a twentieth of the event loop's time. Entries with a badge for one of
+this node's group keys (see `mosaik.transport.badges`) do not wait for that budget. They go to the front of
+every queue, and displace other peers from a full catalog.
 """
 
 import asyncio

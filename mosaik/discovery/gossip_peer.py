@@ -1,7 +1,4 @@
-"""The state of one connection on which two nodes gossip: its rate limits and its queues.
-
-An *entry* is a node's signed description of itself, and a *catalog* is all the entries that a node knows.
-"""
+"""The state of one connection on which two nodes gossip: its rate limits and its queues."""
 
 import asyncio
 from collections import deque
@@ -33,8 +30,8 @@ class GossipPeer:
 
     Times are those of the event loop's clock. ``has_synced`` is set once the peer's full catalog has arrived.
     ``work_size`` is the bytes of memory that the received items take until they are processed. ``has_badge``
-    is set once the peer has shown a *badge*, which is evidence that it shares a group key with this node. The
-    first ``urgent_work`` of the received items are entries with a badge, and are processed first.
+    is set once the peer has shown a badge for one of this node's group keys. The first ``urgent_work`` of the
+    received items are entries with a badge, and are processed first.
     """
 
     def __init__(self, link: Link, config: DiscoveryConfig, budget: Budget) -> None:

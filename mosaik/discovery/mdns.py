@@ -6,12 +6,12 @@ A node announces its id and addresses under a name that begins with a hash of it
 itself would let a listener gossip, so it is not announced, and neither is anything about groups.
 
 Anyone can announce anything, and the announcement of a killed node stays in caches for many minutes.
-So it is only a *hint*: the peer is dialled, authenticated and backed off like any other.
+So it is only a hint: the peer is dialled, authenticated and backed off like any other.
 
 `zeroconf` parses whatever arrives. It therefore runs on a thread with a limited share of the processor.
 
 The thread polls the host's interfaces, and starts afresh when they change. Linux lets a socket join a
-multicast group on only 20 interfaces, so each *responder* serves a few, and announces their addresses.
+multicast group on only 20 interfaces, so each `_Responder` serves a few, and announces their addresses.
 """
 
 import asyncio

@@ -1,7 +1,4 @@
-"""The messages of the gossip protocol by which nodes discover each other.
-
-An *entry* is a node's signed description of itself, and a *catalog* is all the entries that a node knows.
-"""
+"""The messages of the gossip protocol by which nodes discover each other."""
 
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Final

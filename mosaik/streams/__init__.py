@@ -1,7 +1,7 @@
 """Typed streams: items that many nodes want quickly, and that need no consensus.
 
 `Network.streams` returns a node's `Streams`. Consumers find the producers of a stream through discovery,
-and open one *channel* to each. Items arrive in order per producer and at most once, and a consumer is told
+and open one connection to each. Items arrive in order per producer and at most once, and a consumer is told
 of every `Gap`.
 """
 

@@ -1,9 +1,9 @@
 """How a stream's key hides the stream's name from other nodes, and authenticates both ends of a connection.
 
-A producer's node publishes an *announcement* in its entry, the description of itself that all peers receive.
-An announcement is the stream's name, padded and encrypted with AES-SIV (RFC 5297). That is deterministic, so
-a consumer can compute what to look for. The producer's id is associated data. A peer without the key
-therefore cannot read the name, or copy an announcement into its own entry.
+A producer's node publishes an *announcement* in its `PeerEntry`, which all peers receive. An announcement is
+the stream's name, padded and encrypted with AES-SIV (RFC 5297). That is deterministic, so a consumer can
+compute what to look for. The producer's id is associated data. A peer without the key therefore cannot read
+the name, or copy an announcement into its own entry.
 
 A public stream works in the same way, with a key that every node of the network can compute.
 """

@@ -3,14 +3,13 @@
 Theory of operation
 -------------------
 `send` encodes an item and adds it to the open batch. The batch is closed at the end of the turn of the event
-loop, or when it is full. It becomes one *frame*, an encoded message that all channels share. A *channel* is
-the connection to one consumer.
+loop, or when it is full. It becomes one `_Frame`. Each consumer has a `Channel`.
 
 The frames are kept in one ring buffer, which is bounded in items and bytes. A channel is only a position in
-that ring, and its *credit*: the items and bytes for which its consumer has reported room. So a slow consumer
-costs no memory and delays no other. When the ring drops a frame that a channel has not sent, the position
-jumps, and the consumer computes the gap from the items' numbers. Frames stay in the ring after they were
-sent, so a consumer that reconnects continues where it was.
+that ring, and the `Credit` that its consumer has granted. So a slow consumer costs no memory and delays no
+other. When the ring drops a frame that a channel has not sent, the position jumps, and the consumer computes
+the gap from the items' numbers. Frames stay in the ring after they were sent, so a consumer that reconnects
+continues where it was.
 
 A channel may have an older version of the item type; see `mosaik.streams.versions`. When such a channel
 reaches a frame, the frame is split in the ring into runs of items that need the same version. The channel
@@ -59,6 +58,8 @@ _NEXT_OFFER: Final = 1.0
 
 
 class _Frame(NamedTuple):
+    """A batch of items as one encoded message, which all channels share."""
+
     encoded: bytes
     items: int
     size: int

@@ -1,4 +1,4 @@
-"""Issue *tickets*: the JSON Web Tokens with which a node joins a group that has a `Jwt` validator."""
+"""Issue tickets: the JSON Web Tokens with which a node joins a group that has a `Jwt` validator."""
 
 import math
 import time

@@ -1,6 +1,6 @@
-"""The interface of the validators that check *tickets*, the credentials by which a group admits a node.
+"""The interface of the validators that check a peer's `Ticket`.
 
-A peer publishes its tickets in its *entry*, the signed description of itself that it gossips.
+A peer publishes its tickets in its `PeerEntry`.
 
 Validation is a pure function of the validator, the entry and the time, so it can be repeated
 whenever one of them changes. The result says when to repeat it at the latest: at the returned

@@ -3,9 +3,8 @@
 Theory of operation
 -------------------
 A source address does not tell a member from a stranger: behind a proxy they have the same one. So a
-peer shows a *badge* for each group key, which is a short id of the key and an HMAC. The HMAC is keyed
-with the key's *lineage*, a hash that stays the same when the group key is rotated. Members and clients know
-it, and it is never sent to a stranger.
+peer shows a badge for each group key, which is a short id of the key and an HMAC. The HMAC is keyed with the
+key's lineage; see `Badges`. Members and clients know it, and it is never sent to a stranger.
 
 A badge only decides who is served first. It grants no access, so it can be short.
 

@@ -1,7 +1,4 @@
-"""The transport interface: a `Transport` creates *links*, which are connections between two peers.
-
-A `Link` carries *frames*, which are whole messages of bytes.
-"""
+"""The transport interface: a `Transport` creates a `Link` for each connection between two peers."""
 
 from collections.abc import Callable, Container
 from enum import IntEnum
@@ -67,8 +64,8 @@ class CloseReason(IntEnum):
 class Link(Protocol):
     """An authenticated, ordered, framed connection with one peer, for one protocol.
 
-    Frames are delivered by callback on the event loop, which avoids a task switch per frame. Set
-    `on_frame` and `on_close` before the first `await` after receiving the link.
+    A frame is a whole message of bytes. Frames are delivered by callback on the event loop, which avoids a
+    task switch per frame. Set `on_frame` and `on_close` before the first `await` after receiving the link.
     """
 
     @property

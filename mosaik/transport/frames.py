@@ -1,4 +1,4 @@
-"""The wire format of a connection: its frames, including the first (the *hello*) and the closing frame.
+"""The wire format of a connection: its frames, including the `Hello` and the closing frame.
 
 A frame is a 4-byte big-endian length, a 1-byte kind, and the body. The length is checked against a
 limit before the body is buffered. The hello has a fixed size, so a peer can send only a few hundred

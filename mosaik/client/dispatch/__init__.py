@@ -1,6 +1,6 @@
 """The sending and retrying of a client's calls.
 
-A call is *queued* or *sent* until it has an outcome or its timeout expires. Queued calls are sent in
+A call is queued or sent until it has an outcome or its timeout expires. Queued calls are sent in
 the order in which they were made, in one frame per turn of the event loop. When a member fails or does not
 serve a call, the call returns to its place in the queue.
 

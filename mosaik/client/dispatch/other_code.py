@@ -5,7 +5,7 @@ The call is then *parked*, and the router looks for a member that has it. A park
 ones. A command that relies on a default which cannot be recorded is *held*: it is parked again after each
 search, until its timeout. See `mosaik.replica.apply.versions.defaults`.
 
-A query that the member has *deferred*, because it waits for an index, pauses on its own before a retry.
+A query that the member has deferred, because it waits for an index, pauses on its own before a retry.
 """
 
 import asyncio
