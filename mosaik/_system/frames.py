@@ -5,16 +5,11 @@ import threading
 from types import FrameType
 
 
-def has_interpreter_lock() -> bool:
-    """Return False in a free-threaded build of CPython, unless an extension has turned the lock back on."""
-    return bool(getattr(sys, "_is_gil_enabled", lambda: True)())
-
-
 def top_frames() -> dict[int, FrameType]:
     """Return the innermost frame of each thread by its id, or of only this thread if that alone is safe.
 
     Without the interpreter lock, CPython 3.14 does not promise that another thread's frame can be read.
     """
-    if has_interpreter_lock():
+    if sys._is_gil_enabled():  # pyright: ignore[reportPrivateUsage]
         return sys._current_frames()  # pyright: ignore[reportPrivateUsage]
     return {threading.get_ident(): sys._getframe()}  # pyright: ignore[reportPrivateUsage]

@@ -8,10 +8,10 @@ that future. The reference count shows this at almost no cost, while a finalizer
 Any other reference makes the check miss the mistake, so it never accuses a caller that can still await.
 """
 
-import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
+from sys import getrefcount
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -23,8 +23,6 @@ _logger: Final = get_logger("mosaik.groups")
 
 #: The classes of the commands for which this process has logged the warning.
 _reported: Final = WeakSet[type]()
-#: Only CPython has this function.
-_count_references: Final[Callable[[object], int]] = getattr(sys, "getrefcount", lambda _: 0)
 
 
 class Observer(partial[None]):
@@ -38,7 +36,7 @@ def _measure_unheld() -> int:
     """
     held = object()
     probes = [object(), held]
-    unheld, with_variable = map(_count_references, probes)
+    unheld, with_variable = map(getrefcount, probes)
     return unheld if with_variable == unheld + 1 else -1
 
 
@@ -58,9 +56,9 @@ def report_unawaited(
     """
     # A slice would add a reference to each future.
     part = futures if stop is None else islice(futures, start, stop)
-    if _UNHELD not in map(_count_references, part):
+    if _UNHELD not in map(getrefcount, part):
         return
-    for at, count in enumerate(map(_count_references, islice(futures, start, stop)), start):
+    for at, count in enumerate(map(getrefcount, islice(futures, start, stop)), start):
         kind: Any = type(commands[at])
         if count == _UNHELD and kind not in _reported and not _is_attended(futures[at]):
             _reported.add(kind)

@@ -277,7 +277,7 @@ async def test_check_is_off_if_reference_counts_say_nothing(
     def constant(_: object) -> int:
         return 3
 
-    monkeypatch.setattr(unawaited, "_count_references", constant)
+    monkeypatch.setattr(unawaited, "getrefcount", constant)
     monkeypatch.setattr(unawaited, "_UNHELD", unawaited._measure_unheld())
     await awaited_late(lambda: handle.execute(Tally.add(1)))
     assert not warned
