@@ -131,7 +131,7 @@ class MemberProcess(Child):
         self._on_edit: Final = on_edit
         self.problems: list[str] = []
         self._failure: Final[asyncio.Future[list[str]]] = self._loop.create_future()
-        self._notices: Final[asyncio.Queue[str | None]] = asyncio.Queue()
+        self._notices: Final = asyncio.Queue[str]()
         self.exited.add_done_callback(lambda _: self._on_exit())
         Thread(target=self._read, name="mosaik-notices", daemon=True).start()
         self._write(msgspec.json.encode(launch))
@@ -141,9 +141,10 @@ class MemberProcess(Child):
 
     async def receive(self, *expected: Notice) -> Notice | None:
         """Wait until the member sends one of these notices and return it, or return None if it exits."""
-        while not self.exited.done():
-            if (notice := await self._notices.get()) in expected:
-                return Notice(notice)
+        with suppress(asyncio.QueueShutDown):
+            while not self.exited.done():
+                if (notice := await self._notices.get()) in expected:
+                    return Notice(notice)
         return None
 
     async def failure(self) -> str:
@@ -190,8 +191,9 @@ class MemberProcess(Child):
             self._failure.set_result(event["problems"])
         else:
             self.problems = event.get("problems", self.problems)
-            self._notices.put_nowait(notice)
+            with suppress(asyncio.QueueShutDown):  # A notice may be read after the member's exit.
+                self._notices.put_nowait(notice)
 
     def _on_exit(self) -> None:
         self._close_input()
-        self._notices.put_nowait(None)
+        self._notices.shutdown()
