@@ -1,4 +1,4 @@
-"""Starting a node as a fork of a *template*, which is a process that has already imported mosaik.
+"""Starting a node as a fork of a template, which is a process that has already imported mosaik.
 
 Theory of operation
 -------------------
@@ -18,6 +18,10 @@ A template exits if it finds that forking is unsafe. After that, as after any ot
 
 The kernel kills a template when the thread that started it ends, and a node when its template ends. So even a
 SIGKILL of the test process leaves nothing behind.
+
+The fork server of the conformance kit (`mosaik.testing.storage.worker.server`) cannot stand in for a
+template. It runs many workers at once with one hash seed, imports the code under test, and reports an exit
+only when it is asked.
 """
 
 import asyncio
