@@ -1,7 +1,7 @@
 """The values of a `Flag` with a negative member, such as ``ALL = ~0``.
 
-Python 3.14 gives that member the value -1. Python 3.15 *masks* it: it keeps only the bits of the members that
-are not negative. Schemas and group ids have the masked value on both versions.
+Python 3.14 gives that member the value -1. Python 3.15 masks it to the bits of the members that are not
+negative. Schemas and group ids have the masked value on both versions.
 """
 
 from collections.abc import Callable, Iterable

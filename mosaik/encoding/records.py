@@ -1,4 +1,4 @@
-"""Inspect and build *records*, the classes that have fields, through one interface.
+"""Inspect and build *records*, the classes that have fields and their instances, through one interface.
 
 These are structs, dataclasses, attrs classes, Pydantic models, named tuples and typed dicts.
 `Since` marks a field that a later machine version added, and `Retired` one that it dropped.

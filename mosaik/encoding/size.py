@@ -6,8 +6,8 @@ A value may refer to one object many times, and its encoding repeats that object
 kilobytes can stand for gigabytes, and an encoder cannot be stopped halfway.
 
 Every size here is a lower bound, so a value that fits is never refused. The caller still checks the length of
-what it has built. A *rough* size takes a text for its characters and a number for one byte. That is cheap,
-and enough for most values. Only a value near its limit gets a second, closer count.
+what it has built. A first, rough count takes one byte for each character of a text, and one for a number.
+That is cheap, and enough for most values. Only a value near its limit gets a second, closer count.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -1,8 +1,7 @@
-"""Functions that inspect a type through `msgspec.inspect`, which describes it as a tree of nested *parts*.
+"""Functions that inspect a type through `msgspec.inspect`, which describes it as a tree of nested types.
 
-A *record* is a class with fields. A *stand-in* is a generated struct that msgspec decodes in place of a class
-that it does not support; see `mosaik.encoding.wire_type`. The functions that take an annotation raise
-`TypeError` if msgspec does not support it.
+See `mosaik.encoding.records` for records, and `mosaik.encoding.wire_type` for stand-ins. The functions that
+take an annotation raise `TypeError` if msgspec does not support it.
 """
 
 from collections.abc import Callable, Iterator

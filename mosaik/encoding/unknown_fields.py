@@ -120,7 +120,7 @@ class UnknownFields:
             return self.search
 
     def _skeleton(self, part: inspect.Type, made: dict[int, Any], *, is_key: bool = False) -> Any:
-        """Return the *skeleton* of a type: a type of the same structure that refuses every unknown field.
+        """Return the skeleton of a type, with which msgspec refuses every unknown field.
 
         The skeleton skips the values that cannot have an unknown field. `made` holds the skeletons of the
         classes that were visited so far, by id.

@@ -1,8 +1,8 @@
 """The state machines that applications use: `Machine`, and the built-in `Counter`, `Map` and `KeyValue`.
 
 * `StateMachine` is all that a group needs. It and `NoOp` are defined in `mosaik.state_machine`.
-* `machine/` has `Machine`: a plain class whose commands run on the leader alone. The log holds their
-  *effects*, which is what they changed. It is built on the protocol.
+* `machine/` has `Machine`: a plain class whose commands run on the leader alone. The log holds what they
+  changed. It is built on the protocol.
 * `schema/` describes a `Machine` as plain data, and compares two of its releases.
 * `counter`, `map` and `key_value/` are the built-in machines. Each is an ordinary `StateMachine`.
 

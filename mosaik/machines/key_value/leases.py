@@ -21,10 +21,10 @@ position of its end. Neither a wall clock nor the log time takes part. The rules
 So a lease lasts at least its TTL, on the leaders' clocks, from the sending of each confirmed renewal.
 
 A new cluster skips a pseudo-random number of ids, so whatever the clocks say, it does not repeat those
-that a predecessor granted after the backup. A lease that it *inherits* is not alive: it cannot be
-renewed, used or revoked. It keeps its keys and its place in a queue until its timer fires, because a
-holder that has not reached the new cluster still trusts it. That holder may have renewed it after the
-backup, so its TTL starts again.
+that a predecessor granted after the backup. A lease from the backup is not alive: it cannot be renewed, used
+or revoked. It keeps its keys and its place in a queue until its timer fires, because a holder that has not
+reached the new cluster still trusts it. That holder may have renewed it after the backup, so its TTL starts
+again.
 
 A client may choose an id, but never one that the store has generated, even if that lease has ended, nor
 one that it is about to generate. So a late request for an ended lease cannot reach a generated one, and

@@ -14,21 +14,19 @@
 
 These terms are used throughout; docs/glossary.md has the others.
 
-* A *row* is one stored attribute or one element of a container. It has a *sort key*, a key and a value. A
-  *cell* is an encoded key or value. A *record* is an instance of a class with fields, such as a dataclass.
-* The *effects* of a command are its outcome, its events and its *changes* of rows. The log holds them.
-* A *machine spec*, or *spec*, is what the log records about the machine: its version, schema and defaults.
-  The newest applied one is *in force*. *This code* is the class that this node runs, which may differ from it
-  during a deployment. What this code has and the spec in force lacks is *pending*.
-* A *hook* is `migrate` or `on_new_cluster`.
-* A *mark* is an annotation for mosaik in the application's code, such as `Since`, `Retired` or `Local`.
-* A *tag* is the name of a class in a schema. An attribute, field or class has a *stored name* in the rows,
-  and a *label*, which is its name in this code.
-* A *recorded* schema or default is one that a spec holds. The word has nothing to do with records.
+* The *effects* of a command are its outcome, its events and its changes of rows. The log holds them.
+* The log records the machine's version, schema and defaults in a spec (`MachineSpec`). The newest applied one
+  is *in force*. *This code* is the class that this node runs, which may differ from it during a deployment.
+  What this code has and the spec in force lacks is *pending*.
+* A recorded schema or default is one that a spec holds. The word has nothing to do with records.
 
-Other terms are defined by the module that owns them: *head* by `rows.store`, *leaf* and *fork* by
-`rows.collection`, *header* by `cells`, *draft* by `evaluation.draft`, *usage flag* by
-`evaluation.pending_defaults`, *misfit* by `checks.misfits`, and *sweep* and *slice* by `sweeps`.
+Other terms are defined where they belong:
+
+* Row and head in `rows.store`; sort key, leaf and fork in `rows.collection`; cell in `cells`.
+* Hook at `Hooks`, draft at `Draft`, sweep at `Sweep`, slice at `Slice`, and header at `Header`.
+* Usage flag in `evaluation.pending_defaults`, and misfit in `checks.misfits`.
+* Mark in `mosaik.machines.schema`, and tag and label in its `model`.
+* Record in `mosaik.encoding.records`, and stored name in `mosaik.encoding.stored_names`.
 
 Three parameters recur. `where` names an attribute or a method in error messages, as in "Shop.orders".
 `check` is a function that raises once the time limit is exceeded. `drops` is the newest version whose

@@ -76,7 +76,7 @@ class MachineContext(NamedTuple):
 
 
 class PackedContext:
-    """The `Machine.context` of a command in a bulk import, where a *pack* of commands shares one log entry.
+    """The `Machine.context` of a command in a bulk import, which shares the log entry of a `Pack`.
 
     Such a command has no log index of its own. So any use that could reveal the index ends the
     pack, even if the command catches the error. The command then runs again in its own entry, so an

@@ -2,11 +2,10 @@
 
 Theory of operation
 -------------------
-The cache holds *blocks*, which are the values of some cells. A block of immutable values is shared by all
-queries. Any other block has a `ChangeDetector`, and is *lent*: a call takes it out of the cache, and puts it
-back only if it is unchanged and no other code holds a part of it. Immutable values that were read one at a
-time are also found by their cells. They are collected in blocks too, so that they leave the cache in small
-steps.
+The cache holds its values in `Block` objects. A block of immutable values is shared by all queries. Any other
+block has a `ChangeDetector`. A call takes such a block out of the cache, and puts it back only if it is
+unchanged and no other code holds a part of it; see `Loans`. Immutable values that were read one at a time are
+also found by their cells. They are collected in blocks too, so that they leave the cache in small steps.
 
 A full cache evicts its oldest blocks. Repeated scans of a collection that is larger than the cache would then
 evict each block before its next use. So the blocks of a large collection evict only blocks that have been
@@ -35,7 +34,7 @@ class Block:
 
     Attributes:
         is_encoded: Whether all cells are bytes.
-        watch: The watch over the values, or None if they are immutable.
+        watch: The `ChangeDetector` of the values, or None if they are immutable.
         used: The `DecodedCache.clock` of the last use.
     """
 
@@ -59,8 +58,8 @@ class Block:
 class DecodedCache:
     """Keeps decoded values within `limit` bytes. Several threads may use it at once.
 
-    A block's *place* is any name under which its reader looks for it. The block may be outdated, so the
-    reader must compare its cells. `total` is always about the size of the value's whole collection.
+    `place` is a block's cache key, which its reader chooses. The block may be outdated, so the reader must
+    compare its cells. `total` is always about the size of the value's whole collection.
 
     Attributes:
         immutable: The values that were read one at a time, by their cells.

@@ -8,7 +8,7 @@
 * `spec` reads and writes the `MachineSpec` in the log, whose `contents` are a schema with its defaults and
   its `history`. `spec_changes` says in words how two of those differ.
 
-A *call* is an encoded command, query or task with its arguments. A *part* of a call is an argument, a field
-or the items of a container. A *tag* is the name under which a class is stored. A *mark* is an annotation in
-the application's code, such as `Since` or `Retired`.
+A *call* is an encoded command, query or task with its arguments. A *mark* is an annotation for mosaik in the
+application's code, such as `Since`, `Retired` or `Local`. See `calls.tree.Part` for the parts of a call, and
+`Schema` for the tags of classes.
 """

@@ -2,16 +2,15 @@
 
 Theory of operation
 -------------------
-Attributes, fields and enum members are paired by their stored names. Classes are paired by their *tags*, the
-names under which they are stored, or by `renames`. Whatever has no partner was added or removed. An encoded
-call names no class, so the classes in its arguments are paired by their positions, and compared by their
-encoding (`wire`).
+Attributes, fields and enum members are paired by their stored names. Classes are paired by their tags in the
+`Schema`, or by `renames`. Whatever has no partner was added or removed. An encoded call names no class, so
+the classes in its arguments are paired by their positions, and compared by their encoding (`wire`).
 
 Where one release both removes and adds, the new thing may be the old one under another name, or something
 else. The description cannot tell, so that is a kind of change of its own, which is refused.
 
-Each change has the *roles* that it concerns: whether the machine stores, receives or returns the changed
-type. A class that is both stored and returned is compared once, and gets the stricter verdict.
+Each change says in its roles whether the machine stores, receives or returns the changed type. A class that
+is both stored and returned is compared once, and gets the stricter verdict.
 
 Each comparison names the properties that it covers. A difference in any other is `Kind.UNKNOWN`, so a
 property that the model gains is refused until it has a rule.

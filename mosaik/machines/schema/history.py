@@ -1,8 +1,7 @@
 """`History`: the names and values that earlier releases of a machine have used, and that stay reserved.
 
-The stored state keeps the former *tag* of a renamed class, which is the name under which the class is stored.
-Clients, events and cached results may hold what was removed. So no later code may give those names and values
-another meaning.
+The stored state keeps the tag that a renamed class had in the earlier `Schema`. Clients, events and cached
+results may hold what was removed. So no later code may give those names and values another meaning.
 """
 
 from msgspec.structs import replace
@@ -17,7 +16,7 @@ from mosaik.machines.schema.wire import DeletedParts
 class History(Node, frozen=True):
     """The names and values that a group's earlier schemas have used, and that later code must not reuse.
 
-    Only a group's log records them; a dumped schema file does not. A *tag* is a class's stored name.
+    Only a group's log records them; a dumped schema file does not. See `Schema` for tags.
 
     Attributes:
         former_tags: The present tag of each renamed class, by each tag that the class had before.

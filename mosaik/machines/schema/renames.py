@@ -1,9 +1,8 @@
 """Detect the classes that a release has renamed, and apply the renames to a schema.
 
-A class is stored under its *tag*, which changes with the class's name unless `__tag__` fixes it. A class
-counts as renamed only if its position says so: the old class is gone, a new one is in its position, and
-neither shares a union with another class. Its fields prove nothing, because `Delivered(at)` looks like
-`Shipped(at)`.
+A class's tag in the `Schema` changes with the class's name unless `__tag__` fixes it. A class counts as
+renamed only if its position says so: the old class is gone, a new one is in its position, and neither shares
+a union with another class. Its fields prove nothing, because `Delivered(at)` looks like `Shipped(at)`.
 """
 
 from collections.abc import Iterator, Mapping

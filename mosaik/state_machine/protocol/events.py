@@ -1,7 +1,7 @@
 """Events, the bounded history in which a state machine keeps them, and the requests that read it.
 
 An *event* tells watchers of one change of the state, and has a key. A *revision* is the number that orders
-events. A reader gets them in *pages*.
+events. A reader gets one `EventPage` at a time.
 
 Theory of operation
 -------------------
@@ -110,11 +110,11 @@ StoredEvent = Event[bytes | None]
 class EventRequest(msgspec.Struct, frozen=True, array_like=True):
     """A request for a state machine's events for `key`, or with `prefix` for all keys that start with it.
 
-    Events are numbered by increasing *revisions*. The request asks for up to `limit` events (1 to 1,000) with
-    a revision above `since`, and waits up to `wait` seconds (0 to 60) for one. A `since` of 0 asks for every
-    event that there has been. If `since` is None, the reply has no events and gives the current revision, as
-    of a linearizable read. `skip` is the `EventPage.skip` of the previous page. With `details`, the events
-    have `Event.previous` and `Event.item`. A value outside its range raises `ConfigError`.
+    The request asks for up to `limit` events (1 to 1,000) with a revision above `since`, in increasing order,
+    and waits up to `wait` seconds (0 to 60) for one. A `since` of 0 asks for every event that there has been.
+    If `since` is None, the reply has no events and gives the current revision, as of a linearizable read.
+    `skip` is the `EventPage.skip` of the previous page. With `details`, the events have `Event.previous` and
+    `Event.item`. A value outside its range raises `ConfigError`.
     """
 
     key: str = ""
@@ -185,11 +185,11 @@ _header_codec: Final[Codec[_Header]] = PlainCodec(_Header)
 class EventHistory:
     """The most recent events of a state machine, from which watches are served.
 
-    See `Internals.event_history`. Events are numbered by consecutive *revisions*, and the oldest revisions
-    are dropped at a limit. The limits must be equal on all members, and the oldest revision may exceed them.
-    The limit in bytes counts keys, values and previous values. It is `state_bytes`, the size of the state as
-    the machine maintains it, but at least `min_bytes` and at most `max_bytes`. `has_internal_keys` hides the
-    keys that start with `INTERNAL` from requests for all keys.
+    See `Internals.event_history`. The events have consecutive revisions, and the oldest revisions are dropped
+    at a limit. The limits must be equal on all members, and the oldest revision may exceed them. The limit in
+    bytes counts keys, values and previous values. It is `state_bytes`, the size of the state as the machine
+    maintains it, but at least `min_bytes` and at most `max_bytes`. `has_internal_keys` hides the keys that
+    start with `INTERNAL` from requests for all keys.
 
     Attributes:
         revision: The revision of the newest event, or the revision at which the cluster started.

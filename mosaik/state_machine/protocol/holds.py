@@ -1,15 +1,13 @@
 """Keeps old events for slow readers (watches and range reads) after the event history has dropped them.
 
-Events are numbered by *revisions*. A reader asks for this with a *hold* on its keys and its last revision.
-
 Theory of operation
 -------------------
 The history is replicated state, so it cannot wait for a reader. But one large command can turn it over
-between two steps of a read, or two requests of a watch. Such a reader has a *hold* on its keys and its
-position. Holds belong to one member. A command may add one, but never depends on one.
+between two steps of a read, or two requests of a watch. Such a reader asks for a *hold* on its keys and its
+last revision. Holds belong to one member. A command may add one, but never depends on one.
 
 A hold costs nothing until the history overtakes it. From then on, dropped events are sifted in batches, and
-the revisions that concern a hold are *spared*. They stay whole, so that a position's ``skip`` keeps its
+the revisions that concern a hold are spared. They stay whole, so that a position's ``skip`` keeps its
 meaning. Writes to other keys take no room, however large they are.
 
 A reader may vanish, so a hold expires. Beyond the limits in bytes, the oldest holds and revisions go first.

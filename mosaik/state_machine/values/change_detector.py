@@ -2,10 +2,10 @@
 
 Theory of operation
 -------------------
-A watch walks the values once, class by class, and lists the objects in them that can change.
-`gc.get_referents` returns the *parts* of all those objects in one call: their classes, attributes and items.
-The values are unchanged while the parts are the same objects, the containers have the same lengths, and the
-dicts have the same keys. An object whose contents that call does not show is compared
+A `ChangeDetector` walks the values once, class by class, and lists the objects in them that can change.
+`gc.get_referents` returns the referents of all those objects in one call: their classes, attributes and
+items. The values are unchanged while the referents are the same objects, the containers have the same
+lengths, and the dicts have the same keys. An object whose contents that call does not show is compared
 through its `Shape`.
 
 The reverse does not hold. An assignment of an equal value counts as a change, and so does a key that a
@@ -87,12 +87,12 @@ def _keys_of(dicts: list[Any]) -> list[Any]:
 class ChangeDetector:
     """Remembers the contents of freshly decoded values. Only one thread at a time may use it.
 
-    With `trusts_frozen`, an object that only `object.__setattr__` could change is not watched. `check`
-    is called now and then.
+    With `trusts_frozen`, an object that only `object.__setattr__` could change is not checked. `check` is
+    called now and then.
 
     Attributes:
-        values: The watched values. For `is_held`, this must be the owner's only reference to each.
-        is_complete: False if a value has contents that a watch cannot see, such as those of a registered
+        values: The values to check. For `count_holders`, this must be the owner's only reference to each.
+        is_complete: False if a value has contents that the detector cannot see, such as those of a registered
             type. Such a value must be used by only one call.
     """
 
@@ -127,7 +127,7 @@ class ChangeDetector:
 
     @property
     def size(self) -> int:
-        """About the bytes that the values and the watch take, apart from the contents of long texts."""
+        """About the bytes that the values and the detector take, apart from the contents of long texts."""
         return 96 * len(self._objects) + 32 * len(self._parts) + 512 * len(self._states)
 
     def _walk(self, check: Callable[[], None]) -> None:
@@ -147,7 +147,7 @@ class ChangeDetector:
             level, depth = deeper, depth + 1
 
     def _add(self, cls: Any, objects: list[Any]) -> list[Any]:
-        """Watch objects of one class, and return their parts."""
+        """Remember objects of one class, and return the objects that they refer to."""
         shape = shape_of(cls)
         if shape is None or not shape.is_mutable:
             objects = [it for it in objects if not is_constant(it, self._trusts_frozen)]
@@ -217,13 +217,13 @@ class ChangeDetector:
             found += sum(map(getrefcount, islice(objects, _UNCHECKED_OBJECTS)))
         if self._states:
             found += sum(map(getrefcount, map(_value_of, self._states)))
-        # Each object is in a list or a state, and is either in `values` or both a part and in its parent.
+        # Each object is in a list or a state, and is either in `values` or in both `_parts` and its parent.
         expected = (_OWN_REFERENCES + 3) * (len(self._objects) + len(self._states))
         expected += len(self._sized) + len(self._dicts) - len(self.values) + self._unwatched
         return found - expected
 
     def find_held(self, check: Callable[[], None], is_unchanged: bool) -> list[bool]:
-        """Return for each value whether other code holds a part of it. This ends the watch.
+        """Return for each value whether other code holds a part of it. The detector is then unusable.
 
         `is_unchanged` is what that method has returned.
         """

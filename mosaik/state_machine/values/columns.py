@@ -10,7 +10,7 @@ order of the tokens. If the parts in a column differ in their class, their names
 are divided into groups, and each group goes on with its share of the columns.
 
 Containers of atoms are the exception, because payloads and lists of tags have many lengths. The parts of each
-stay together as a *run*, and the lengths of runs do not count as structure.
+stay together as a *run of atoms*, and the lengths of runs do not count as structure.
 
 Anything unusual is left out of the result, and so is a structure that few values have. The caller writes
 those values one by one.

@@ -9,8 +9,9 @@ So each key is converted first, but only if nothing is lost:
 * A value becomes the member of an enum that has it. A member that is also text or a number becomes that.
 * A number becomes another kind of number that equals it.
 
-A *bound* is what a range or a lookup compares the keys with. It need not be a possible key, as long as it is
-sorted among them: `0.5` among integers, any text among the members of a `StrEnum`, a shorter tuple, or None.
+The bound of a range or a lookup is only compared with the keys. It need not be a possible key, as long as it
+is sorted among them: `0.5` among integers, any text among the members of a `StrEnum`, a shorter tuple, or
+None.
 """
 
 from collections.abc import Iterable, Iterator

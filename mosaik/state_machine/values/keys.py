@@ -1,4 +1,4 @@
-"""Encode keys as *sort keys*: bytes that are equal if the keys are, and that sort as the keys do.
+"""Encode keys as the sort keys of rows, in bytes that are equal if the keys are, and sort as the keys do.
 
 `1`, `1.0` and `True` are one key, as in a dict. Keys that Python cannot compare are ordered by their kind.
 The bytes name no class, and are part of the log format. Records are unsupported, because their equality is

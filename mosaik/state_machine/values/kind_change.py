@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-A record is its name and its fields, but its saved parts also show the *kind* of class that wrote it. A
-Pydantic model adds three parts of its own, and an instance may have attributes that are not fields.
+A record is its name and its fields, but its saved parts also show which kind of class wrote it. A Pydantic
+model adds three parts of its own, and an instance may have attributes that are not fields.
 
 `convert` translates through the simplest kind, which has one part for each attribute. A model's extra fields
 and private attributes become attributes, and become what they were when a model reads them again. Only

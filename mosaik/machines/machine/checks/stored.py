@@ -65,7 +65,7 @@ def parse(tokens: list[Any], header_of: Callable[[bytes], Header]) -> Any:
 
 
 def header_ids(tokens: list[Any]) -> list[bytes]:
-    """Return the ids of the class descriptions (*headers*) in the unpacked items of an encoded value."""
+    """Return the ids of the `Header` objects that the unpacked items of an encoded value refer to."""
     if tokens[-1] is not None:
         return tokens[-1:]
     return [it[-1] for it in tokens if it.__class__ is list and it[-1].__class__ is bytes]

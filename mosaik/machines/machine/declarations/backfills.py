@@ -100,11 +100,11 @@ class _BackfillDecorator(Protocol):
 def backfill(over: str, *, name: str | None = None) -> _BackfillDecorator:
     """Declare a method of a `Machine` that the leader calls for each row of an attribute, between commands.
 
-    Use it to update a large dict or `Table` in the background. A *row* is the value of one key.
+    Use it to update a large dict or `Table` in the background.
 
-    The method takes the key, the row, and then annotated arguments as a command does. It may do all
-    that a command may, and returns None. `MachineContext.start` starts the backfill, for all rows
-    or for a range of a `Table`.
+    The method takes the row's key, its value, and then annotated arguments as a command does. It may do all
+    that a command may, and returns None. `MachineContext.start` starts the backfill, for all rows or for a
+    range of a `Table`.
 
     Each key that exists from the start of the backfill until the backfill reaches it is visited
     exactly once, even if the leader changes. The method sees the key's value at that moment. A key

@@ -38,8 +38,8 @@ class Defaults(NamedTuple):
     def refusals(self, flags: Container[str]) -> dict[object, SchemaChange]:
         """Return an error for each recorded default that the state relies on, but this code's type forbids.
 
-        A command relies on a new attribute's or field's default by not storing the value. It then sets a
-        marker in the state, a *usage flag*. `flags` are the markers that are set.
+        A command relies on a new attribute's or field's default by not storing the value. `flags` are the
+        usage flags that such commands have set; see `evaluation.pending_defaults`.
         """
         return {key: refusal for key, (flag, refusal) in self.contradicted.items() if flag in flags}
 

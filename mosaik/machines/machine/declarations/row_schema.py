@@ -53,7 +53,7 @@ class StoredField(NamedTuple):
 class RowSchema(NamedTuple):
     """The group's current schema from the log beside this code's schema. They differ during an upgrade.
 
-    Both refer to each class by the name (*tag*) that it has in this code.
+    Both refer to each class by the tag that it has in this code's `Schema`.
 
     Attributes:
         stored: What the rows may hold.

@@ -1,4 +1,4 @@
-"""The timers of a `Machine`: commands that are stored in its state (its *rows*) to run at a later time.
+"""The timers of a `Machine`: commands that are stored in its `Rows` to run at a later time.
 
 Theory of operation
 -------------------
@@ -10,7 +10,7 @@ nothing. So a timer fires once, in order and never early, even if it is proposed
 A command's own changes are staged, and take effect only if it returns. A timer's removal is an effect in any
 case, so a command that is rejected does not fire again.
 
-If the command *fails*, the effects also set the timer again, with a delay that doubles up to a limit. It thus
+If the command fails, the effects also set the timer again, with a delay that doubles up to a limit. It thus
 moves behind every timer that is due. A row of another collection, at the timer's new sort key, counts the
 failures, and is removed with the timer.
 
@@ -259,7 +259,7 @@ def measure_timers(rows: Rows) -> list[tuple[str, int, int]]:
 class TimerChanges:
     """Collects the timers that one command starts and cancels, and turns them into changes to the state.
 
-    A timer may drive a *sweep*: a background pass over an attribute, such as a backfill or an index build.
+    A timer may drive a `Sweep`, such as a backfill or an index build.
     """
 
     def __init__(self, rows: Rows) -> None:

@@ -43,7 +43,7 @@ def contradicted_defaults(
     """Return an error for each default from another release that is in use, but unfit for this code's types.
 
     This concerns only attributes, fields and arguments that the log's schema does not have yet. `flags` are
-    the *usage flags*: the markers in the state that tell on which of those defaults a command has relied.
+    the usage flags of the defaults on which a command has relied; see `pending_defaults`.
     """
     defaults = read_defaults(definition.state, definition.row_schema(spec))
     arguments = contradicted_arguments(definition, spec) if ARGUMENTS_FLAG in flags else {}

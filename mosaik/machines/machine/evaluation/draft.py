@@ -22,7 +22,7 @@ class Draft:
 
     `event_revision` is the number of the newest event. The other fields serve a migration to a new schema.
     `follows_commands` is True if any command was applied before the migration. `row_check` has checked an
-    earlier copy of the state against the new schema. `usage_flags` are markers to store together with that
+    earlier copy of the state against the new schema. `usage_flags` are the flags to store together with that
     schema, which say that commands rely on certain defaults.
     """
 

@@ -2,14 +2,15 @@
 
 Theory of operation
 -------------------
-Python cannot order a naive datetime and an aware one, so a range fails where it meets both. The keys that
-share all parts before a datetime form a *span*. Its naive and its aware keys differ in the one byte of the
-sort key that names the kind. So a single lookup tells whether a new key has neighbors of the other kind. The
-same byte can occur within a number, which is ruled out by decoding the key, but only after such a match.
+Python cannot order a naive datetime and an aware one, so a range fails where it meets both. Keys that are
+equal up to a datetime have sort keys with a common prefix (`span`). The byte after that prefix says whether
+the datetime is naive or aware. So a single lookup tells whether a new key has neighbors of the other kind.
+The same byte can occur within a number, which is ruled out by decoding the key, but only after such a match.
 
-Only the state at the end of a command counts, so one command can convert a whole span. A span that was mixed
-before the command takes both kinds, and a time may move from there to any other span, as it does when the
-status of its record changes. Otherwise the rows of such a span could no longer be changed.
+Only the state at the end of a command counts, so one command can convert all keys with one prefix. A prefix
+that had both kinds before the command still takes both, and a time may move from there to any other prefix,
+as it does when the status of its record changes. Otherwise the rows with such a prefix could no longer be
+changed.
 """
 
 # pyright: reportPrivateUsage=false
@@ -98,7 +99,7 @@ def _first_mixing(
     added: Collection[bytes],
     removed: Callable[[], Iterable[bytes]],
 ) -> tuple[bytes, bytes] | None:
-    """Return an added sort key that mixes a span, and the byte that names the kind of its time.
+    """Return an added sort key that mixes times under one prefix, and the byte that names its time's kind.
 
     Before the command, `table` lacked the sort keys `added`, and had those that `removed` returns.
     """
@@ -136,12 +137,12 @@ class _Earlier:
         self._found: Final[dict[bytes, bool]] = {}
 
     def was_mixed(self, span: bytes, kind: bytes) -> bool:
-        """Return True if a span had times of this kind and of the other."""
+        """Return True if the keys with the prefix `span` had times of this kind and of the other."""
         return self._had(*_limits(span, kind)) and self._had(*_limits(span, OTHER_TIME[kind]))
 
     @cached_property
     def moved(self) -> set[bytes]:
-        """The encoded times that the command has removed from mixed spans."""
+        """The encoded times that the command has removed from prefixes that had both kinds."""
         return {
             sort_key[match.start() :][:_SIZE]
             for sort_key in self._removed

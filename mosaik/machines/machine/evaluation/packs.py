@@ -1,4 +1,4 @@
-"""Run a *pack*, the many commands of a bulk import that share one log entry, as if they ran one by one.
+"""Run the commands of a `Pack`, which share one log entry in a bulk import, as if they ran one by one.
 
 Theory of operation
 -------------------

@@ -1,4 +1,4 @@
-"""Divide the *effects* of a migration, which are its changes and events, among several log entries."""
+"""Divide the changes and events of a migration among several log entries."""
 
 from collections.abc import Iterator
 from typing import Any, Final

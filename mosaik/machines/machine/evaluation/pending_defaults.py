@@ -1,6 +1,6 @@
 """Track which defaults of newly added attributes and fields the stored state relies on during an upgrade.
 
-A default is *pending* while the schema in force, the one that the log records, lacks its attribute or field.
+This concerns only attributes and fields that the schema in force does not have yet.
 
 Theory of operation
 -------------------
@@ -33,31 +33,28 @@ ARGUMENTS_FLAG: Final = _PREFIX + "arguments"
 
 
 def attribute_flag(name: str) -> str:
-    """Return the name of the stored marker which says that a command relied on a new attribute's default."""
+    """Return the name of the usage flag which says that a command relied on a new attribute's default."""
     return f"{_PREFIX}attribute {name}"
 
 
 def field_flag(name: str) -> str:
-    """Return the name of the marker in the state which says that a command relied on a new field's default.
+    """Return the name of the usage flag which says that a command relied on a new field's default.
 
-    All new fields with this name share the marker, whatever their classes.
+    All new fields with this name share the flag, whatever their classes.
     """
     return f"{_PREFIX}field {name}"
 
 
 def usage_flags_in(rows: Rows) -> frozenset[str]:
-    """Return the names of the *usage flags* that are set in the state.
-
-    Each flag says that a command has relied on the default of a new attribute, field or argument.
-    """
+    """Return the names of the usage flags that are set in the state, for attributes, fields and arguments."""
     return frozenset(name for name in rows.heads if name.startswith(_PREFIX))
 
 
 def usage_flags_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
-    """Map each attribute to the *usage flags* that a command sets when it uses the attribute.
+    """Map each attribute to the usage flags that a command sets when it uses the attribute.
 
-    A flag says that the state relies on the default of an attribute or field that the log's schema still
-    lacks. An attribute gets a flag if it is new itself, and one for each new field that it may contain.
+    An attribute gets a flag if the log's schema still lacks it, and one for each such field that it may
+    contain.
     """
     pending = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
     flags: dict[str, set[str]] = {}
@@ -96,7 +93,7 @@ def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
 def set_usage_flags(rows: Rows, flags: Iterable[str]) -> list[Change]:
     """Return the changes that store these `flags` in the state, except those that are stored already.
 
-    Each is a marker which says that a command has relied on the default of something new.
+    Each says that a command has relied on the default of something new.
     """
     return [(DEFINE, flag, VALUE, None) for flag in sorted({*flags} - rows.heads.keys())]
 
@@ -104,7 +101,7 @@ def set_usage_flags(rows: Rows, flags: Iterable[str]) -> list[Change]:
 def clear_usage_flags(
     rows: Rows, schema: RowSchema, *, has_pending_arguments: bool
 ) -> list[Change]:
-    """Return the changes that delete the markers (*usage flags*) that are no longer needed.
+    """Return the changes that delete the usage flags that are no longer needed.
 
     A flag keeps the default of a new attribute, field or argument from being replaced. It is needed only
     while the log records that default, but the log's schema lacks what it belongs to.

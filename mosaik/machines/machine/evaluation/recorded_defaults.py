@@ -1,6 +1,6 @@
 """Encode the defaults of attributes and fields for the log (`EncodedDefaults`), and decode them (`Defaults`).
 
-A default is *pending* while its attribute or field is not yet part of the schema in force. It may come from a
+The log may record a default for an attribute or field that the schema in force lacks. It may come from a
 release that was rolled back. If this code declares the same name with another type or container, the recorded
 default is *contradicted*: it belongs to a different attribute or field, and is ignored. That is an error only
 if a command has relied on the default, which its usage flag records.

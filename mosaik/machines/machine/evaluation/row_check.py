@@ -1,4 +1,4 @@
-"""`RowCheck`: verifies in the background that the elements (*rows*) of large attributes fit a new schema.
+"""`RowCheck`: verifies in the background that the rows of large attributes fit a new schema.
 
 Theory of operation
 -------------------

@@ -1,4 +1,4 @@
-"""Name a stored element (*row*) of an attribute in error messages, by its key and never by its value."""
+"""Name a row of an attribute in error messages, by its key and never by its value."""
 
 from typing import Any
 

@@ -1,7 +1,6 @@
-"""Find the stored values (*rows*) that must be rewritten for a new schema, without decoding them.
+"""Find the rows that must be rewritten for a new schema, without decoding them.
 
-Each encoded object refers to a *header*, which names its class and its fields. The headers tell which rows
-are concerned.
+Each encoded object refers to a `Header`. The classes and fields in the headers tell which rows are concerned.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,7 +16,7 @@ from mosaik.state_machine.values.shapes import EXTRA, UnsupportedValue
 
 
 def layouts_in(rows: Rows, classes: Classes) -> Iterator[tuple[bytes, Layout]]:
-    """Yield the id of each stored class description (*header*), and the `Layout` for decoding its objects.
+    """Yield the id of each stored `Header`, and the `Layout` for decoding its objects.
 
     Headers that `classes` cannot read are skipped.
     """
@@ -44,7 +43,7 @@ def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
 
 
 class StaleHeaders:
-    """Finds the stored class descriptions (*headers*) whose objects must be rewritten for a new schema.
+    """Finds each stored `Header` whose objects must be rewritten for a new schema.
 
     A row is stale if it stores a retired field, or omits a field for which the next schema records
     no default.

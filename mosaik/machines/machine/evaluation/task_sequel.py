@@ -18,8 +18,7 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 class TaskEntry:
     """Applies one `TaskCommand` to the leader's rows, and supplies the application's command that follows.
 
-    That command, the *sequel*, is the one that the task returned, or the one from the task's
-    `on_failure`.
+    That command, `sequel`, is the one that the task returned, or the one from the task's `on_failure`.
 
     Attributes:
         count: The result of the `TaskCommand`.
@@ -31,7 +30,7 @@ class TaskEntry:
         self._definition = definition
         self._now_ms = context.time_ms
         self._store = store = TaskStore(rows)
-        #: A second store, for the removal of a failed task. That removal alone is undone if the sequel fails.
+        #: A second store, for the removal of a failed task. That removal alone is undone if `sequel` fails.
         self._removal = TaskStore(rows)
         self.count: Final = command.apply(store, context.cursor.term, context.time_ms)
         self._finish = command if self.count and isinstance(command, FinishRun) else None

@@ -1,4 +1,4 @@
-"""`Transition`: rewrites the stored state (the *rows*) for a new schema, or finds a value that does not fit.
+"""`Transition`: rewrites a machine's `Rows` for a new schema, or finds a value that does not fit.
 
 Theory of operation
 -------------------

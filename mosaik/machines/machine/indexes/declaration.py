@@ -39,10 +39,10 @@ class IndexOf:
 
     It is written as `by_customer: Annotated[Table[tuple[str, int], int], IndexOf("orders", "customer")]`.
 
-    A *record* is a value of the source attribute, such as a dataclass instance. The index has one
-    entry per record, whose value is the record's key in the source. The entry's key consists of the
-    record's indexed fields and, unless the index is unique, the record's key. The entry's key is a
-    tuple if it has several items. Commands and queries read the index as any `Table`, but cannot write to it.
+    The values of the source attribute are records, such as dataclass instances. The index has one entry per
+    record, whose value is the record's key in the source. The entry's key consists of the record's indexed
+    fields and, unless the index is unique, the record's key. The entry's key is a tuple if it has several
+    items. Commands and queries read the index as any `Table`, but cannot write to it.
 
     A minus sign, as in `"-priority"`, sorts a field in descending order. Keys and bounds keep their natural
     values, and ranges follow the index's order. Records with equal fields are sorted by their keys,

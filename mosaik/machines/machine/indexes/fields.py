@@ -1,7 +1,7 @@
 """Find the field that a name in an `IndexOf` stands for, check its type, and read it from a record.
 
-A name such as "owner.country" is a *path*, whose *steps* lead through nested records. If the last step is a
-list or a set, the index covers each of its items.
+A dotted path such as "owner.country" leads through nested records, one field at each step. If the last field
+is a list or a set, the index covers each of its items.
 """
 
 from collections import deque

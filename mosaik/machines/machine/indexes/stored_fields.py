@@ -14,7 +14,7 @@ from mosaik.machines.machine.rows.collection import Cell
 
 
 class StoredFields:
-    """A cache of the indexed fields in encoded records (*cells*), for one command.
+    """A cache of the indexed fields in the cells of encoded records, for one command.
 
     The fields depend only on the cell, so no write and no undo makes a note wrong.
     """

@@ -1,8 +1,7 @@
 """Turn the stored rows of a `Machine` back into its attributes, using only the schema that the log records.
 
-A *row* holds one element of a container attribute, or the whole value of any other attribute. An attribute
-that still has its default value has no rows. The *machine spec*, which is the log's record of the machine's
-schema, holds the rows of the defaults. A default that the spec lacks is `NoValue.DEFAULT`.
+See `Rows` for how attributes are stored. An attribute that still has its default value has no rows. The
+`MachineSpec` in the log holds the rows of the defaults. A default that the spec lacks is `NoValue.DEFAULT`.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -2,12 +2,13 @@
 
 Theory of operation
 -------------------
-A plan only names *candidates*, and the search tests each of them as a scan would. So a plan may hold too many
-rows, but never too few. To keep that true for a stored value of an unforeseen type, a plan starts with all
-sort keys, and drops only the *spans* of them in which no value can match. A span is a half-open range.
+A search plan only names candidate rows, and the search tests each of them as a scan would. So a plan may hold
+too many rows, but never too few. To keep that true for a stored value of an unforeseen type, a plan starts
+with all sort keys, and drops only the half-open ranges (*spans*) in which no value can match.
 
-A table's key has *parts*, which in an index are the indexed fields. Where the conditions allow only single
-values in a part, the next part narrows the span of each value further. The plan with the fewest rows wins.
+A table's key may be a tuple, whose items in an index are the indexed fields. Where the conditions allow only
+single values in an item, the next item narrows the span of each value further. The plan with the fewest rows
+wins.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -166,7 +167,7 @@ def _omits_no_match(index: Index, parts: list[list[FieldTest]]) -> bool:
 
 
 def _narrow(tests: list[FieldTest], order: KeyOrder, at: int) -> tuple[list[_Span], set[bytes]]:
-    """Return the spans that the conditions on one part drop, and the single values to keep within them."""
+    """Return the spans that the conditions on one key item drop, and the single values to keep in them."""
 
     def encoded(values: Iterable[Any]) -> set[bytes]:
         found: set[bytes] = set()

@@ -27,7 +27,7 @@ _RESULT_BYTES: Final = 128 * 1024
 
 
 class EffectsExecutor(ReplicaExecutor):
-    """Applies the logged changes and events (the *effects*) of a `Machine`'s commands to a member's state.
+    """Applies the logged changes and events of a `Machine`'s commands to a member's state.
 
     The session table detects repeated commands. This class also checks that this member's table lets exactly
     those commands through that the leader ran.

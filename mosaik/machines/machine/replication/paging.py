@@ -16,10 +16,7 @@ _DECODED_SHARE: Final = 0.25
 
 
 class RunnerPaging:
-    """Implements `Paging`: keeps a `Machine`'s containers in a file of pages, and writes checkpoints.
-
-    A *checkpoint* is like a snapshot, but refers to the pages in the file instead of copying their contents.
-    """
+    """Implements `Paging`: keeps a `Machine`'s containers in a file of pages, and writes checkpoints."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner

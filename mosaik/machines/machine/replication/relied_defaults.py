@@ -1,8 +1,8 @@
 """Work out which defaults the log must record before new code sends a command to older code.
 
 The sender leaves out a new field or argument whose value equals its default, because the receiver does not
-know it. The command then *relies* on that default: if a later release changed it, the value would change too.
-A default is *pending* while its field is not yet part of the schema in force.
+know it. The command then relies on that default: if a later release changed it, the value would change too.
+This concerns only fields that the schema in force does not have yet.
 
 See `mosaik.replica.apply.versions.defaults` for the protocol, and `pending_defaults` for the usage flags.
 """
@@ -51,9 +51,9 @@ def reliance(
     """Return the commands with fields that the ``receiver`` lacks, and the defaults that the log must record.
 
     The sender leaves such a new field out, and relies on its default. ``receiver`` describes the code that
-    gets the commands, and ``spec`` has the group's current schema. ``flags`` are the markers in the state
-    that tell which recorded defaults are in use. A client does not know them and passes None, so it adopts
-    every default that ``spec`` has.
+    gets the commands, and ``spec`` has the group's current schema. ``flags`` are the usage flags that tell
+    which recorded defaults are in use. A client does not know them and passes None, so it adopts every
+    default that ``spec`` has.
     """
     if (held := held_commands(definition, spec)).obstacle:
         return held
@@ -108,7 +108,7 @@ def _relying_commands(definition: Definition, receiver: MachineSpec) -> frozense
 def _by_flag(defaults: EncodedDefaults) -> Iterator[tuple[tuple[str, ...], bytes]]:
     """Yield ((flag, *name), encoded default) for each default of a field or an argument.
 
-    The *flag* is the name of the marker in the state which says that a command has relied on that default.
+    `flag` is the name of that default's usage flag.
     """
     for tag, values in defaults.fields.items():
         yield from (((field_flag(name), tag, name), it) for name, it in values.items())
@@ -116,9 +116,9 @@ def _by_flag(defaults: EncodedDefaults) -> Iterator[tuple[tuple[str, ...], bytes
 
 
 def flags_of(defaults: EncodedDefaults) -> frozenset[str]:
-    """Return the names of the markers (*usage flags*) that say that commands rely on these defaults.
+    """Return the names of the usage flags that say that commands rely on these defaults.
 
-    Once the markers are stored in the state, no later release can replace the defaults.
+    Once the flags are stored in the state, no later release can replace the defaults.
     """
     return frozenset(key[0] for key, _ in _by_flag(defaults))
 
@@ -128,8 +128,8 @@ def find_unrecorded(
 ) -> bool | None:
     """Return True if the log has yet to record a default that a sender relies on, and False if it has all.
 
-    A default counts as recorded if `spec` has it, and `flags` has the marker which says that it is in use.
-    Return None if the defaults can never be recorded, because another value is in use or the schema has
+    A default counts as recorded if `spec` has it, and `flags` has the usage flag which says that it is in
+    use. Return None if the defaults can never be recorded, because another value is in use or the schema has
     changed.
     """
     kept = {key: it for key, it in _by_flag(contents_of(spec).defaults) if key[0] in flags}

@@ -1,17 +1,17 @@
-"""Build a `Machine`'s *spec* (`MachineSpec`): the record in the log of its schema, defaults and history.
+"""Build the `MachineSpec` in which the log records a `Machine`'s schema, defaults and history.
 
 Theory of operation
 -------------------
-A spec has a *structure*, which is the `Schema`, and the defaults of what rows and calls
-may leave out. The two change at different times:
+A spec has a `Schema`, and the defaults of what rows and calls may leave out. The two change at different
+times:
 
-* The structure comes from the code, once every member has the same: `successor`.
+* The schema comes from the code, once every member has the same: `successor`.
 * The default of a new attribute, field or argument is recorded before a leader with that code runs a command:
   `amended`. No member is refused because of it, so that needs no agreement.
 
-A *part* is an attribute, a field or an argument. Later specs keep a default if its part is in the schema in
-force, or if stored rows may depend on it; see `pending_defaults`. If a part's new type does not allow its old
-default, `Transition` writes that value into the rows instead.
+Later specs keep a default if its attribute, field or argument is in the schema in force, or if stored rows
+may depend on it; see `pending_defaults`. If a new type does not allow the old default, `Transition` writes
+that value into the rows instead.
 """
 
 from collections.abc import Collection, Container, Iterable, Mapping
@@ -63,8 +63,8 @@ def successor(
 ) -> MachineSpec:
     """Return the spec that follows `previous` in the log: this code's schema, with the earlier defaults kept.
 
-    `structure` is a spec with only the schema. `flags` are the markers in the state that tell on which
-    defaults of new attributes, fields and arguments a command has relied.
+    `structure` is a spec with only the schema. `flags` are the usage flags that tell on which defaults of new
+    attributes, fields and arguments a command has relied.
     """
     old, new = _without_unused(definition, previous, flags), definition.row_schema(structure)
     before = contents_of(previous)
@@ -141,8 +141,8 @@ def _fitted(spec: MachineSpec, recorded: Container[str]) -> MachineSpec:
 def _without_unused(definition: Definition, spec: MachineSpec, flags: Container[str]) -> RowSchema:
     """Return the `RowSchema` for `spec`, without the defaults of new items on which no command has relied.
 
-    An attribute, field or argument is new while the schema in `spec` lacks it. `flags` are the markers in the
-    state that tell which of their defaults are in use.
+    An attribute, field or argument is new while the schema in `spec` lacks it. `flags` are the usage flags
+    that tell which of their defaults are in use.
     """
     schema, calls = definition.row_schema(spec), recorded_calls(spec).parts
     defaults, parts = schema.defaults, _parts_of(schema.in_force)

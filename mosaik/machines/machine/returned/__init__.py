@@ -11,13 +11,13 @@ a value:
   schemas sees every edit of those classes.
 * A reader fills a missing field only with the default that the log records for it. Any other gap is an error.
 
-A field is *pending* from the first member that has it until the spec that puts it in force. No default is
-recorded yet, and a rollout must not stop the calls of new members. So the reader takes its own default, which
-is a constant. It is the one that will be recorded, unless the release is corrected before that.
+Members may have a new field before the spec in force has it. No default is recorded yet, and a rollout must
+not stop the calls of new members. So the reader takes its own default, which is a constant. It is the one
+that will be recorded, unless the release is corrected before that.
 
-A field that is *retired* is no longer written. Its header says so, and later the history does, so
-older code never takes it for a field that the writer did not have yet. Until the retirement is in
-force, a command waits if its result or one of its events would lack the field.
+A field that is marked `Retired` is no longer written. Its header says so, and later the history does, so
+older code never takes it for a field that the writer did not have yet. Until the retirement is in force, a
+command waits if its result or one of its events would lack the field.
 
 Each spec has its own `Returned`, which never changes.
 """

@@ -1,10 +1,10 @@
-"""The stored elements (*rows*) of one container attribute, in a sorted copy-on-write structure.
+"""The rows of one container attribute, in a sorted copy-on-write structure.
 
 Theory of operation
 -------------------
-A row has a *sort key*, a key and a value. Rows are sorted by sort key, and kept in leaves of a few hundred. A
-leaf has one list per column, so scans and snapshots handle a whole leaf in one call. A deletion leaves
-nothing behind: an empty leaf is removed, and a sparse one is joined with a neighbour that has room.
+Rows are sorted by sort key, and kept in leaves of a few hundred. A leaf has one list per column, so scans and
+snapshots handle a whole leaf in one call. A deletion leaves nothing behind: an empty leaf is removed, and a
+sparse one is joined with a neighbour that has room.
 
 A list beside the leaves has the number of rows in each. Adding up a part of that list counts a range or skips
 an offset, a few nanoseconds for each leaf. Running totals would be faster, but each write would change many.
@@ -12,9 +12,8 @@ an offset, a few nanoseconds for each leaf. Running totals would be faster, but 
 A *fork* is a copy of a collection that shares all leaves with the original. Each side copies a leaf before it
 first writes to it. A shared leaf thus never changes, and the two sides may be used by different threads.
 
-Where a key does not determine its sort key, as in a dict, an index maps the key's *identity* to the sort key.
-The identity is a form of the key that is the same for all equal keys, such as 1 and 1.0. The index is derived
-from the rows, and is shared in the same way, in shards.
+Where a key does not determine its sort key, as in a dict, an index maps `identity_of(key)` to the sort key.
+The index is derived from the rows, and is shared in the same way, in shards.
 
 Columns and shards hold only numbers, strings and bytes, so they are in no reference cycle. They are hidden
 from the garbage collector, which would otherwise visit every row in each full collection.
@@ -102,7 +101,7 @@ def _cell_ids(leaf: Leaf) -> Iterator[tuple[int, int]]:
 
 
 class Collection:
-    """The encoded elements (*rows*) of one container. Each has a key, a value, and a position (*sort key*).
+    """The rows of one container. Each has a key, a value, and a *sort key* that gives its position.
 
     While `has_encoded_keys` or `has_encoded_values` is False, the keys or values need no decoding. `length`
     is the total length of the keys and values that are bytes or strings.

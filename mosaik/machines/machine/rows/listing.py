@@ -1,8 +1,7 @@
-"""Write and read the part of a *checkpoint* that lists where a machine's containers are in its page file.
+"""Write and read the part of a checkpoint that lists where a machine's containers are in its page file.
 
-A checkpoint is like a snapshot, but refers to the pages on disk instead of copying their rows.
-
-The first chunk describes the collections. The pages of each follow in chunks of extents and bounds.
+The first chunk describes the collections. The pages of each follow in chunks of extents and bounds. See
+`Paging` for checkpoints.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""`PagedCollection`: the elements (*rows*) of a container, in pages that can move from memory to a file.
+"""`PagedCollection`: the rows of a container, in pages that can move from memory to a file.
 
 Only the list of pages and their bounds, and the index of a dict, always stay in memory. A leaf is split by
 its bytes as well as by its rows, because each change of a cold row reads and writes a whole page.

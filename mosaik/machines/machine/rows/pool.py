@@ -44,7 +44,7 @@ _decode_sort_keys: Final = msgspec.msgpack.Decoder(
 
 
 class Page:
-    """A block of a container's elements (*rows*) that can be evicted to a file. Reading it loads it again.
+    """A leaf of a container's rows that can be evicted to a file. Reading it loads it again.
 
     Attributes:
         columns: The rows, or None while they are only in the file.

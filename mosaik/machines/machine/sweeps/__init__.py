@@ -1,11 +1,11 @@
-"""*Sweeps*: background jobs that visit all elements (*rows*) of an attribute, in steps between commands.
+"""Visit all rows of an attribute in the background, in steps between commands.
 
 Theory of operation
 -------------------
-A *sweep* builds an index, deletes the values of retired fields, or runs a backfill. It is a timer with a
-cursor. When the timer fires, the leader visits the rows after the cursor for a few milliseconds. The effects
-of that *slice* also move the cursor and set the timer again. They are one log entry, so each row is visited
-once, whichever member leads. Only effects are logged, so a slice can be cut by the clock.
+A `Sweep` is a timer with a cursor. When the timer fires, the leader visits the rows after the cursor for a
+few milliseconds. The effects of that `Slice` also move the cursor and set the timer again. They are one log
+entry, so each row is visited once, whichever member leads. Only effects are logged, so a slice can be cut by
+the clock.
 
 A slice that raises has no effect, and is repeated with half as many rows. If a single row raises, the sweep
 stays before it, and is retried as any failed timer is.

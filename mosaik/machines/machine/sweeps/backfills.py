@@ -1,4 +1,4 @@
-"""Start and run *backfills*: methods that the leader calls for each item of an attribute."""
+"""Start and run the sweeps that call a `backfill` method for each row of an attribute."""
 
 from collections.abc import Callable
 from typing import Any, Final

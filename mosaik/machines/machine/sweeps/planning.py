@@ -1,4 +1,4 @@
-"""Decide which background jobs (*sweeps*) a schema change starts, ends or must wait for."""
+"""Decide which sweeps a schema change starts, ends or must wait for; see `Sweep`."""
 
 from collections.abc import Container, Iterable, Mapping
 

@@ -1,4 +1,4 @@
-"""`Slice`: one step of a *sweep*, a background job that visits all elements (*rows*) of an attribute."""
+"""`Slice`: one step of a `Sweep`, which visits the next rows of an attribute between two commands."""
 
 import time
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""The stored progress of *sweeps*: background jobs that visit all elements (*rows*) of an attribute.
+"""Store the progress of each `Sweep` in the machine's state.
 
 Each sweep is driven by the timer with the same key.
 """

@@ -1,4 +1,4 @@
-"""Store a `Machine`'s tasks in its replicated state (its *rows*), without using the application's classes.
+"""Store a `Machine`'s tasks in its replicated `Rows`, without using the application's classes.
 
 Three collections hold them. One has the state of each task in the order of enqueueing, and finds it by id.
 One has the encoded calls, so that a change of state does not log the arguments again. The third is an index,

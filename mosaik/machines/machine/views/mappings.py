@@ -1,4 +1,4 @@
-"""The *views* that let commands use stored elements as a `dict`, one of its three subclasses, or a `Table`.
+"""The views that let commands use rows as a `dict`, one of its three subclasses, or a `Table`; see `view`.
 
 The sort keys of a dict are serial numbers, which keep the order of insertion. Those of a table are its keys.
 """

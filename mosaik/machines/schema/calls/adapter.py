@@ -2,12 +2,11 @@
 
 Theory of operation
 -------------------
-For a client, the receiver is a member. For a member, it is the leader. For the leader, it is the schema that
-the log has recorded (the *spec in force*). A *part* of a call is an argument, a field or a container's items.
-An `Adapter` removes the parts that the receiver lacks if they have their default, and reports any other such
-part.
+For a client, the receiver is a member. For a member, it is the leader. For the leader, it is the newest
+schema that the log has recorded. An `Adapter` removes each `Part` of a call that the receiver lacks if it has
+its default, and reports any other such part.
 
-An idempotency key comes with a *fingerprint*, a hash of its command, which the group compares with that of
+An idempotency key comes with a hash of its command as a fingerprint, which the group compares with that of
 the first use. Older code knows no added part, so the fingerprint is that of the command without the added
 parts that have their default. Any sender or leader that knows that a part was added, and finds the part at
 its default, recomputes the fingerprint without it. A part that is marked `Retired()` stays in the fingerprint

@@ -1,4 +1,4 @@
-"""Interpret *labels*, the texts that name an argument's types, such as `"slow"` or `int{"ge":0}`."""
+"""Interpret *type labels*, the texts that name an argument's types, such as `"slow"` or `int{"ge":0}`."""
 
 import json
 import operator

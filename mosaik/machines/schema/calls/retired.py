@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-A retired argument or field, here called a *part*, stays in the schema, where it gets a `Retirement`. Once the
-log has recorded that, the part can have only its default.
+A retired argument or field stays in the schema, where its `Part` gets a `Retirement`. Once the log has
+recorded that, the part can have only its default.
 
 The application may then delete the part's line from its code. But timers, tasks and older callers still hold
 the part, and so do the command hashes of idempotency keys. The recorded `History` therefore keeps the part

@@ -18,7 +18,7 @@ _TURN: Final = 0.05
 
 
 class Fairness:
-    """Tracks how long the slow commands of each caller (*session*) have taken since the queue was last empty.
+    """Tracks how long the slow commands of each caller's session have taken since the queue was last empty.
 
     ``queued`` yields the payloads in the queue.
     """

@@ -2,11 +2,11 @@
 
 Theory of operation
 -------------------
-If a traced command creates a timer or task, the *owner*, a *trace row* stores the trace context. It is in a
-separate collection, with the owner's sort key and key. The leader derives the changes of these rows from a
-command's effects, once the outcome is decided, and adds them if the entry has room. So they count towards no
-limit of the application. They are ordinary changes, which every member applies. A collection is dropped with
-its last row.
+If a traced command creates a timer or task, a *trace row* stores the trace context. It is in a separate
+collection, with the sort key and key of the timer or task that owns it. The leader derives the changes of
+these rows from a command's effects, once the outcome is decided, and adds them if the entry has room. So they
+count towards no limit of the application. They are ordinary changes, which every member applies. A collection
+is dropped with its last row.
 
 A trace row is left behind if a migration removes its owner, or if the entry has no room for the deletion.
 Such a row is deleted once it is the first of its collection. A timer's trace row contains the timer's key, so

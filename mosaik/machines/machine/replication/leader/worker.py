@@ -7,9 +7,8 @@ the runs of earlier leaders, and to start due tasks. For each run of its own ter
 calls the task's function, and then proposes the outcome until the run has left the rows. Every applied entry
 and every due time wakes it, so nothing polls.
 
-A *lease* is an expiry time in the rows, before which later leaders leave the runs of a term alone.
-The lease lets a run go on after this node has stopped leading. Nothing wakes the worker of a
-follower, so that worker compares its runs with the rows whenever it renews the lease. If the node
+A task lease (see `extend_lease`) lets a run go on after this node has stopped leading. Nothing wakes the
+worker of a follower, so that worker compares its runs with the rows whenever it renews the lease. If the node
 is cut off from the group, the worker cancels its runs before a leader repeats them.
 
 A function may outlive its run, because a thread cannot be stopped. The function then still counts
@@ -170,8 +169,8 @@ class TaskWorker:
     def follow_leadership(self) -> None:
         """Cancel the tasks that this node is running if its term as the leader has ended.
 
-        Tasks that run during a `leasing_runs` block continue. They have a *lease*: an expiry time in the
-        state, before which the next leader does not start them again. This node keeps renewing it.
+        Tasks that run during a `leasing_runs` block continue. This node keeps renewing their task lease, so
+        the next leader does not start them again.
         """
         port = self._port
         leadership = port.leadership if port.view is not None and port.view.is_leader else None
@@ -318,10 +317,9 @@ class TaskWorker:
     def _delayed_leases(self, store: TaskStore, term: int) -> list[int]:
         """Return the earlier Raft terms whose running tasks a new leader lets continue with a longer lease.
 
-        A *lease* is an expiry time before which a former leader may finish its tasks. Normally only the
-        leases of tasks on this node are extended. But a member cannot renew its lease while it rewrites its
-        files for `Group.purge`. So while a connected member does that, every earlier term's lease is
-        extended.
+        Normally only the leases of tasks on this node are extended; see `extend_lease`. But a member cannot
+        renew its lease while it rewrites its files for `Group.purge`. So while a connected member does that,
+        every earlier term's lease is extended.
         """
         port, holder = self._port, self._applier.sessions.purge.holder
         if holder is not None and port.bonds.contains_peer(holder.peer):
