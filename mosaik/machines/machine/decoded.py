@@ -34,20 +34,24 @@ class Block:
 
     Attributes:
         is_encoded: Whether all cells are bytes.
-        watch: The `ChangeDetector` of the values, or None if they are immutable.
+        detector: The `ChangeDetector` of the values, or None if they are immutable.
         used: The `DecodedCache.clock` of the last use.
     """
 
-    __slots__ = ("cells", "is_encoded", "size", "used", "values", "watch")
+    __slots__ = ("cells", "detector", "is_encoded", "size", "used", "values")
 
     def __init__(
-        self, cells: list[Cell], values: list[Any], size: int, watch: ChangeDetector | None = None
+        self,
+        cells: list[Cell],
+        values: list[Any],
+        size: int,
+        detector: ChangeDetector | None = None,
     ) -> None:
         self.cells = cells
         self.is_encoded = not cells or _BYTES.issuperset(map(type, cells))
         self.values = values
         self.size = size
-        self.watch = watch
+        self.detector = detector
         self.used = 0
 
     def has_cells(self, cells: list[Cell]) -> bool:
@@ -81,7 +85,7 @@ class DecodedCache:
     def shared(self, place: object, cells: list[Cell]) -> list[Any] | None:
         """Return the values of `cells` if they are cached at `place`, and are immutable."""
         block = self._blocks.get(place)
-        if block is None or block.watch is not None or block.cells != cells:
+        if block is None or block.detector is not None or block.cells != cells:
             return None
         if not block.is_encoded and not block.has_cells(cells):
             return None

@@ -97,6 +97,7 @@ class ChangeDetector:
     """
 
     __slots__ = (
+        "_constant_count",
         "_dicts",
         "_keys",
         "_lengths",
@@ -105,7 +106,6 @@ class ChangeDetector:
         "_sized",
         "_states",
         "_trusts_frozen",
-        "_unwatched",
         "is_complete",
         "values",
     )
@@ -122,7 +122,7 @@ class ChangeDetector:
         self._keys: list[Any] = []
         self._states: list[ObjectState] = []
         #: How many of the values are constants, and so in neither `_objects` nor `_states`.
-        self._unwatched = 0
+        self._constant_count = 0
         self._walk(check)
 
     @property
@@ -143,7 +143,7 @@ class ChangeDetector:
                         seen.update(map(id, objects))
                     deeper += self._add(cls, objects)
             if not depth:
-                self._unwatched = len(level) - len(self._objects) - len(self._states)
+                self._constant_count = len(level) - len(self._objects) - len(self._states)
             level, depth = deeper, depth + 1
 
     def _add(self, cls: Any, objects: list[Any]) -> list[Any]:
@@ -219,7 +219,7 @@ class ChangeDetector:
             found += sum(map(getrefcount, map(_value_of, self._states)))
         # Each object is in a list or a state, and is either in `values` or in both `_parts` and its parent.
         expected = (_OWN_REFERENCES + 3) * (len(self._objects) + len(self._states))
-        expected += len(self._sized) + len(self._dicts) - len(self.values) + self._unwatched
+        expected += len(self._sized) + len(self._dicts) - len(self.values) + self._constant_count
         return found - expected
 
     def find_held(self, check: Callable[[], None], is_unchanged: bool) -> list[bool]:
@@ -235,7 +235,7 @@ class ChangeDetector:
         counts = [count - _OWN_REFERENCES - 1 for count in map(getrefcount, values)]
         if is_unchanged and sum(counts) == holders:
             return [*map(gt, counts, repeat(0))]
-        watches = (
+        detectors = (
             ChangeDetector([values[at]], self._trusts_frozen, check) for at in range(len(values))
         )
-        return [watch.count_holders(check) > 1 for watch in watches]  # One holder is `values`.
+        return [it.count_holders(check) > 1 for it in detectors]  # One holder is `values`.

@@ -81,12 +81,12 @@ class Outside:
         access, key = self._run_at_risk(), (where, get_ident())
         # Keep one copy per attribute and thread, to bound the memory. A modified copy is kept, so that it
         # fails the command.
-        if access is not None and key in access.lent:
-            copy, states = access.lent[key]
+        if access is not None and key in access.thread_copies:
+            copy, states = access.thread_copies[key]
             if not any(each.has_changed() for each in states):
                 return copy
         refusal = partial(self.write_refusal, where, "modify")
         copy = peek(partial(read_only_copy, refusal=refusal, records=is_test and access is None))
-        if access is not None and key not in access.lent:
-            access.lent[key] = copy, [*states_within(copy, {}, None)]
+        if access is not None and key not in access.thread_copies:
+            access.thread_copies[key] = copy, [*states_within(copy, {}, None)]
         return copy
