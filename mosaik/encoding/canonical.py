@@ -9,6 +9,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import fields, is_dataclass
 from functools import lru_cache, partial
+from operator import add
 from typing import Any, Final, get_origin
 
 import msgspec
@@ -191,3 +192,13 @@ def split_encoded(encoded: Any) -> tuple[bool, list[Raw] | None]:
     size = MAP_HEADERS[view[0]]
     count = int.from_bytes(view[1:size]) if size > 1 else view[0] & 0x0F
     return True, _decode_array(container_header(0x90, 0xDC, 2 * count) + view[size:])
+
+
+def join_encoded(items: list[Any], *, is_map: bool, sort: bool = False) -> bytes:
+    """Reverse `split_encoded`. With `sort`, the items must be `bytes`, and are put in canonical order."""
+    count = len(items)
+    if sort:
+        items = sorted(map(add, items[::2], items[1::2], strict=True) if is_map else items)
+    if is_map:
+        return container_header(0x80, 0xDE, count // 2) + b"".join(items)
+    return container_header(0x90, 0xDC, count) + b"".join(items)

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Raw, inspect
 from msgspec.msgpack import Decoder, decode, encode
 
-from mosaik.encoding.canonical import MAP_HEADERS, container_header, encode_canonical, split_encoded
+from mosaik.encoding.canonical import MAP_HEADERS, encode_canonical, join_encoded, split_encoded
 from mosaik.encoding.conversion import Convert
 from mosaik.encoding.records import is_model
 from mosaik.encoding.stored_names import describe_collision, inverted, stored_keys
@@ -53,7 +53,7 @@ class Renamer:
 
     def __init__(self, root: inspect.Type, relevant: set[int]) -> None:
         self.to_stored: Final = _Builder(relevant, dict).of(root)
-        self.to_canonical: Final = _Builder(relevant, dict, sorted).of(root)
+        self.to_canonical: Final = _Builder(relevant, dict, sort=True).of(root)
         self.to_code: Final = _Builder(relevant, inverted).of(root)
 
 
@@ -71,19 +71,20 @@ class _Builder:
     """Builds one of the functions of a `Renamer`, which replace field names in encoded values.
 
     `relevant` has the ids of the types that contain a renamed field. `direction` turns a class's
-    `stored_keys` into the mapping from the names to replace to their replacements. `order` arranges the
-    encoded items of a set or dict.
+    `stored_keys` into the mapping from the names to replace to their replacements. `sort` puts the items
+    of each set and dict in canonical order.
     """
 
     def __init__(
         self,
         relevant: set[int],
         direction: Callable[[Mapping[str, str]], dict[str, str]],
-        order: Callable[[Iterable[bytes]], list[bytes]] = list,
+        *,
+        sort: bool = False,
     ) -> None:
         self._relevant = relevant
         self._direction = direction
-        self._order = order
+        self._sort = sort
         self._records: dict[int, Convert] = {}
 
     def of(self, part: inspect.Type) -> Convert:
@@ -140,7 +141,7 @@ class _Builder:
         return self._records[id(part)]
 
     def _sequence(self, part: inspect.Type, inner: list[Convert]) -> Convert:
-        order = self._order if isinstance(part, _MAPS + _SETS) else list[bytes]
+        sort = self._sort and isinstance(part, _MAPS + _SETS)
 
         def convert(encoded: Any) -> bytes:
             is_map, items = split_encoded(encoded)
@@ -148,10 +149,7 @@ class _Builder:
                 return bytes(encoded)
             # Repeating them fits a list, a tuple, and the alternating keys and values of a map.
             done = [each(item) for each, item in zip(cycle(inner), items)]
-            if not is_map:
-                return container_header(0x90, 0xDC, len(done)) + b"".join(order(done))
-            pairs = order(map(bytes.__add__, done[::2], done[1::2], strict=False))
-            return container_header(0x80, 0xDE, len(pairs)) + b"".join(pairs)
+            return join_encoded(done, is_map=is_map, sort=sort)
 
         return convert
 

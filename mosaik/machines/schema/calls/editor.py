@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
-from mosaik.encoding.canonical import container_header, split_encoded
+from mosaik.encoding.canonical import join_encoded, split_encoded
 from mosaik.encoding.clocks import fingerprint_text, read_clock
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD, UNSET_FIELDS, extended
@@ -133,7 +133,7 @@ class Editor:
         for at, item in enumerate(items):
             inner = _item_of(part, at, is_map=is_map)
             edited.append(item if inner is None else self._part(inner, item))
-        return _joined(edited, is_map=is_map)
+        return join_encoded(edited, is_map=is_map)
 
     def _record(self, record: RecordNode, items: list[Any]) -> bytes:
         edits, is_array = self._edits, record.layout.is_array
@@ -168,8 +168,9 @@ class Editor:
             if unset := [it for it in values if it in unset or it not in given]:
                 values[UNSET_FIELDS] = encode(unset)
         if is_array:
-            return _joined([*values.values()], is_map=False)
-        return _joined([it for key in values for it in (encode(key), values[key])], is_map=True)
+            return join_encoded([*values.values()], is_map=False)
+        items = [it for key in values for it in (encode(key), values[key])]
+        return join_encoded(items, is_map=True)
 
     def _is_omitted(self, part: Part, value: Any) -> bool:
         if part in self._edits.drop:
@@ -234,18 +235,14 @@ def with_fingerprint_times(part: Part | None, encoded: Any, write: TimeWriter) -
         for at in range(1, len(items), 2) if is_map else range(len(items)):
             field = fields.get(decode(items[at - 1]) if is_map else at)
             items[at] = msgspec.Raw(with_fingerprint_times(field, items[at], write))
-        return _joined(items, is_map=is_map)
+        return join_encoded(items, is_map=is_map)
     edited = [
         with_fingerprint_times(_item_of(part, at, is_map=is_map), item, write)
         for at, item in enumerate(items)
     ]
     if edited == [*map(bytes, items)]:
         return bytes(encoded)
-    if is_map:
-        edited = [*chain(*sorted(zip(edited[::2], edited[1::2], strict=True)))]
-    elif "set" in map(kind_of, part.labels):
-        edited.sort()
-    return _joined(edited, is_map=is_map)
+    return join_encoded(edited, is_map=is_map, sort=is_map or "set" in map(kind_of, part.labels))
 
 
 def _fingerprint_scalar(part: Part, encoded: Any, write: TimeWriter) -> bytes:
@@ -281,12 +278,6 @@ def _item_of(part: Part, at: int, *, is_map: bool) -> Part | None:
     """Return the description of the item at index ``at`` of a container. A map alternates keys and values."""
     step = ("key", "value")[at % 2] if is_map else "item"
     return part.items.get(step) or part.items.get(str(at))
-
-
-def _joined(items: list[Any], *, is_map: bool) -> bytes:
-    if is_map:
-        return container_header(0x80, 0xDE, len(items) // 2) + b"".join(items)
-    return container_header(0x90, 0xDC, len(items)) + b"".join(items)
 
 
 def _record_of(part: Part, is_map: bool, items: list[Any]) -> RecordNode | None:
