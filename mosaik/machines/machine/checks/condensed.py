@@ -32,7 +32,7 @@ def longest_tuple(schema: Schema) -> int:
 class Condensed:
     """The kinds of the parts of one encoded value, whose unpacked items are `tokens`.
 
-    The *kind* of an atom is its class, or a class and a value if that is in `named`. The kind of any other
+    The kind of an atom is its class, or a class and a value if that is in `named`. The kind of any other
     value is the id of its header followed by the kinds of its parts. The items of a container that has more
     than `longest` are listed as one set, because their number and order cannot matter.
 

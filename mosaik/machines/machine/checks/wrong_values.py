@@ -1,4 +1,4 @@
-"""`WrongValues`: finds the *wrong values* in rows, which are those that their annotation does not allow.
+"""`WrongValues`: finds the values in rows that their annotation does not allow.
 
 It reads cells, so it sees exactly what is stored, however the value got there. A table has few outlines, and
 only the first row of each is walked.
