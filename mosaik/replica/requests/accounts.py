@@ -53,7 +53,7 @@ class Accounts:
         self._sent_before = 0
 
     def admit_remote(self, account: Account, size: int, *, is_waiting: bool) -> None:
-        """Raise `Offline` if a remote caller's account has no room for a request of ``size`` bytes.
+        """Raise `Offline` if a remote caller's account has no room for a submission of ``size`` bytes.
 
         ``is_waiting`` says that the caller has other commands in the queue.
         """
@@ -66,17 +66,17 @@ class Accounts:
             )
 
     def admit(
-        self, request: Submission, count: int, size: int, requests: int, sent: int, cause: str
+        self, submission: Submission, count: int, size: int, requests: int, sent: int, cause: str
     ) -> None:
-        """Raise `Offline` if the application has no room for ``request``.
+        """Raise `Offline` if the application has no room for ``submission``.
 
         ``count`` and ``size`` are those of all unfinished commands of this node, and ``requests`` is the
-        number of the application's requests. ``sent`` is the bytes of all commands that this node has ever
-        sent to a leader. ``cause`` says why the others wait, if that is known. The new request's own size
+        number of the application's submissions. ``sent`` is the bytes of all commands that this node has ever
+        sent to a leader. ``cause`` says why the others wait, if that is known. The new submission's own size
         does not count, so a command or batch of any size is accepted.
         """
         if not count:
-            self._footprint.restart(request)
+            self._footprint.restart(submission)
             self._sent_before = sent
             return
         trusted = self._trusted
@@ -90,11 +90,12 @@ class Accounts:
         has_room = memory < self.limit
         if has_room:
             trusted.forgive()
-        if 2 * (memory + trusted.awaited.size) >= self.limit and self._may_trust(request):
-            trusted.trust(request.futures[0], len(request.payloads), request.size)
-            request.is_open = False  # A call that joined it would be neither checked nor trusted.
+        if 2 * (memory + trusted.awaited.size) >= self.limit and self._may_trust(submission):
+            trusted.trust(submission.futures[0], len(submission.payloads), submission.size)
+            # A call that joined it would be neither checked nor trusted.
+            submission.is_open = False
         elif has_room:
-            self._footprint.latest = ref(request)
+            self._footprint.latest = ref(submission)
         else:
             raise Offline(
                 f"this call was not applied: {count} earlier commands are waiting on this node"
@@ -102,10 +103,10 @@ class Accounts:
                 f"{memory / 2**20:.0f} MiB of memory, and max_pending_bytes is {self.limit / 2**20:g} MiB. "
                 "Await earlier calls before making more, for example in portions of a hundred, or pass the "
                 "commands to execute_each, which paces itself",
-                request.commands,
+                submission.commands,
             )
 
-    def _may_trust(self, request: Submission) -> bool:
-        abandoned = self._trusted.abandoned(request.size)
+    def _may_trust(self, submission: Submission) -> bool:
+        abandoned = self._trusted.abandoned(submission.size)
         overdraft = self._footprint.convert(abandoned.count, abandoned.size, abandoned.count)
         return overdraft < OVERDRAFT * self.limit and self._trusted.may_trust()

@@ -5,10 +5,10 @@ error hands it back, and a future for the call. For a command of 100 bytes, thos
 the encoding. For a command that consists of many small objects, they can take thirty times as much.
 
 Measuring every command would cost more than replicating it. So whenever a step has been added to the backlog,
-`Footprint` measures a few commands of the latest request, and takes that sample for all commands of the step.
-It does so only when a further call arrives, so a caller that awaits each call is never delayed. Commands
-finish in their order, so the oldest samples are forgotten as the backlog drains. There is thus at most one
-sample for each step of the backlog.
+`Footprint` measures a few commands of the latest submission, and takes that sample for all commands of the
+step. It does so only when a further call arrives, so a caller that awaits each call is never delayed.
+Commands finish in their order, so the oldest samples are forgotten as the backlog drains. There is thus at
+most one sample for each step of the backlog.
 
 A command may refer to a large object that it does not own, as the row of an ORM refers to its session. A
 sample cannot tell that, so its ratio is capped at what the smallest objects really take.
@@ -54,7 +54,7 @@ class Footprint:
     """Converts the number and the encoded size of commands into bytes of memory.
 
     Attributes:
-        latest: The request that was accepted last. Its account sets it.
+        latest: The submission that was accepted last. Its account sets it.
     """
 
     def __init__(self) -> None:
@@ -72,9 +72,9 @@ class Footprint:
         # Fixed positions could always hit the same kind of command, if a producer alternates between kinds.
         self._random = Random(0)  # noqa: S311 - it only draws samples
 
-    def restart(self, request: Submission) -> None:
-        """Begin a new backlog with ``request``."""
-        self.latest, self._ratio, self._encoded, self._unsampled = ref(request), 1.0, 0, 0
+    def restart(self, submission: Submission) -> None:
+        """Begin a new backlog with ``submission``."""
+        self.latest, self._ratio, self._encoded, self._unsampled = ref(submission), 1.0, 0, 0
 
     def estimate(self, count: int, size: int, requests: int) -> int:
         """Return the bytes of memory for ``count`` commands whose encodings have ``size`` bytes in all."""
@@ -119,15 +119,15 @@ class Footprint:
         """Return the bytes of memory for commands that are like those of the backlog."""
         return int((size + _COMMAND_BYTES * count) * self._ratio) + _REQUEST_BYTES * requests
 
-    def _measure(self, request: Submission) -> float:
-        """Return a request's bytes of memory per encoded byte. Larger commands are drawn more often."""
-        sizes = [len(each) + _COMMAND_BYTES for each in request.payloads]
+    def _measure(self, submission: Submission) -> float:
+        """Return a submission's bytes of memory per encoded byte. Larger commands are drawn more often."""
+        sizes = [len(each) + _COMMAND_BYTES for each in submission.payloads]
         ends = [*accumulate(sizes)]
-        ratio = _SLACK + _FUTURE_BYTES * len(request.futures) / ends[-1]
-        draws = min(_SAMPLE, len(request.commands))
+        ratio = _SLACK + _FUTURE_BYTES * len(submission.futures) / ends[-1]
+        draws = min(_SAMPLE, len(submission.commands))
         for draw in range(draws):
             at = bisect_left(ends, ends[-1] * (draw + self._random.random()) / draws)
-            ratio += self._deep_size(request.commands[at]) / sizes[at] / draws
+            ratio += self._deep_size(submission.commands[at]) / sizes[at] / draws
         return ratio
 
     def _deep_size(self, command: object) -> float:
@@ -149,12 +149,12 @@ class Footprint:
 
 
 def _unfinished(reference: ref[Submission] | None) -> Submission | None:
-    request = None if reference is None else reference()
-    return None if request is None or request.is_settled else request
+    submission = None if reference is None else reference()
+    return None if submission is None or submission.is_settled else submission
 
 
-def _is_large(request: Submission) -> bool:
-    return request.size > MAX_BATCH_BYTES or len(request.payloads) > MAX_BATCH_COMMANDS
+def _is_large(submission: Submission) -> bool:
+    return submission.size > MAX_BATCH_BYTES or len(submission.payloads) > MAX_BATCH_COMMANDS
 
 
 def _parts_of(value: object) -> list[object]:

@@ -1,13 +1,13 @@
 """The turns that the sources of commands take, so that a busy one cannot starve the others.
 
-Each source has a *lane*, which keeps the order of its requests. In its turn, a lane sends one *portion*. A
+Each source has a *lane*, which keeps the order of its submissions. In its turn, a lane sends one *portion*. A
 round of turns fills a quarter of the window, so a source with one command waits for little more than the
 commands that are already in flight. A lane that has sent more than a portion, such as a batch that must not
 be split, leaves out as many turns.
 
-The *front* goes before all lanes. It holds the requests that came back from the leader, in their old order,
-and those that clients submitted together while nobody had to wait. All of them are older than anything that
-their sources have in a lane.
+One more lane, ``front``, goes before all others. It holds the submissions that came back from the leader, in
+their old order, and those that clients submitted together while nobody had to wait. All of them are older
+than anything that their sources have in a lane.
 """
 
 from collections import OrderedDict, deque
@@ -24,7 +24,7 @@ from mosaik.replica.requests.submission import (
 
 
 class Lane(deque[Submission]):
-    """The waiting requests of one source. ``used`` is the number of turns that it has used up."""
+    """The waiting submissions of one source. ``used`` is the number of turns that it has used up."""
 
     source: Hashable = SHARED
     used = 0.0
@@ -46,28 +46,30 @@ class Lanes:
         self.count = self.in_flight = 0
 
     def requests(self) -> list[Submission]:
-        return [request for lane in (self.front, *self.by_source.values()) for request in lane]
+        return [
+            submission for lane in (self.front, *self.by_source.values()) for submission in lane
+        ]
 
-    def append(self, request: Submission) -> None:
+    def append(self, submission: Submission) -> None:
         if not self.count:
             self.pace.expire()
-        lane = self.front if request.source is SHARED else self.by_source.get(request.source)
+        lane = self.front if submission.source is SHARED else self.by_source.get(submission.source)
         if lane is None:
-            lane = self.by_source[request.source] = Lane()
-            lane.source = request.source
-        lane.append(request)
-        self.count += len(request.payloads)
+            lane = self.by_source[submission.source] = Lane()
+            lane.source = submission.source
+        lane.append(submission)
+        self.count += len(submission.payloads)
 
-    def put_back(self, requests: Iterable[Submission]) -> None:
-        """Put requests that were sent before the waiting ones, in the given order."""
-        # The rest of a request that was sent in part is still at the start of its lane.
+    def put_back(self, submissions: Iterable[Submission]) -> None:
+        """Put submissions that were sent before the waiting ones, in the given order."""
+        # The rest of a submission that was sent in part is still at the start of its lane.
         heads = {lane[0] for lane in self.by_source.values()}
         self.front = Lane(
-            each for each in dict.fromkeys((*requests, *self.front)) if each not in heads
+            each for each in dict.fromkeys((*submissions, *self.front)) if each not in heads
         )
 
     def current(self) -> Lane | None:
-        """Return the lane whose turn it is. A paused request holds up only its own lane."""
+        """Return the lane whose turn it is. A paused submission holds up only its own lane."""
         if self.front:
             return self.front
         while True:
@@ -96,8 +98,8 @@ class Lanes:
         if not lane and lane is not self.front:
             del self.by_source[lane.source]
 
-    def remove(self, lane: Lane, requests: set[Submission]) -> None:
-        kept = [each for each in lane if each not in requests]
+    def remove(self, lane: Lane, submissions: set[Submission]) -> None:
+        kept = [each for each in lane if each not in submissions]
         lane.clear()
         lane.extend(kept)
         if not lane and lane is not self.front:

@@ -1,19 +1,20 @@
-"""A request: commands that are submitted together, and the reporting of their outcomes.
+"""`Submission`, which holds commands that are submitted together, and the reporting of their outcomes.
 
-The replica keeps its books per request, not per command. Requests differ in the function that
+The replica keeps its books per submission, not per command. Submissions differ in the function that
 receives their outcomes:
 
-* `resolve_executions` serves consecutive calls of ``execute``, which share a request. Each has a future.
-* `resolve_feeds` serves consecutive calls of ``feed`` in the same way. The two kinds never share a request.
+* `resolve_executions` serves consecutive calls of ``execute``, which share a submission. Each has a future.
+* `resolve_feeds` serves consecutive calls of ``feed`` in the same way. The two kinds never share a
+  submission.
 * `resolve_each` serves one of the library's own commands, which nobody needs to await.
 * `resolve_whole` serves one call of ``execute_many`` or ``feed_many``, with one future.
 * The connection of a client has its own function, which replies without futures.
-* So has this node's session (`session`), which retries the requests of ``execute`` and ``execute_many``.
+* So has this node's session (`session`), which retries the submissions of ``execute`` and ``execute_many``.
 
-Only a request with one outcome for all its commands may be larger than a batch. Any request may be
+Only a submission with one outcome for all its commands may be larger than a batch. Any submission may be
 accepted in parts. A prefix of its commands is applied, and all the others fail for one reason.
 
-Calls that share a request are split into two requests if only some of them may be sent. The others then
+Calls that share a submission are split into two submissions if only some of them may be sent. The others then
 still get `Offline`, and not `OutcomeUnknown`, if they fail.
 """
 
@@ -47,7 +48,7 @@ from mosaik.state_machine.values.shapes import ATOMS
 MAX_BATCH_COMMANDS: Final = 512
 #: The most bytes in a batch, unless a single command is larger.
 MAX_BATCH_BYTES: Final = 512 * 1024
-#: The most bytes of calls that share a request. Only the first of them is checked against a limit.
+#: The most bytes of calls that share a submission. Only the first of them is checked against a limit.
 _MAX_JOINED_BYTES: Final = 256 * 1024
 #: The sources of commands. Each client is one too, unless its commands are `SHARED` with other clients'.
 RENEWALS: Final = "renewals of leases"
@@ -71,7 +72,7 @@ def count_fitting(payloads: Sequence[bytes], start: int, commands: int, room: in
 
 
 class Outcomes(NamedTuple):
-    """The outcomes of the commands at the positions ``start:stop`` of a request.
+    """The outcomes of the commands at the positions ``start:stop`` of a submission.
 
     Attributes:
         first: The log index of the first of them. The others follow it. 0 with an error.
@@ -94,13 +95,13 @@ class Submission:
 
     Args:
         commands: The commands as the caller passed them. Errors carry them back.
-        futures: The futures that are all done when the request is.
+        futures: The futures that are all done when the submission is.
         report: Receives the outcomes. It is called from inside the driver, so it must not raise or submit.
-        is_whole: The request has one outcome for all its commands.
+        is_whole: The submission has one outcome for all its commands.
         is_feed: A command succeeds when the leader has appended it, not when it is applied.
         validate: Checks that all nodes can decode some commands from a position on, and returns where
             they end. Checking ten thousand at once would stall the event loop. Nothing is sent until all
-            are checked, because one invalid command must reject the whole request.
+            are checked, because one invalid command must reject the whole submission.
         validated: The number of commands that have already been validated.
     """
 
@@ -115,7 +116,7 @@ class Submission:
     #: Counts the outcomes, and how many it has counted. The attempts of a session have none.
     counters: Counters | None = None
     _counted = 0
-    #: The requests of one source keep their order.
+    #: The submissions of one source keep their order.
     source: Hashable = APPLICATION
     #: Counts its unfinished commands, unless they are the application's.
     account: Account | None = None
@@ -127,9 +128,9 @@ class Submission:
     queued_at = 0.0
     #: For the attempt of a session: does the work of `split`.
     on_split: Callable[[int], Submission] | None = None
-    #: For the same: fails the request if it would be late; see `OwnSession`.
+    #: For the same: fails the submission if it would be late; see `OwnSession`.
     fail_if_late: Callable[[float, Pace, bool], None] | None = None
-    #: Why the request was rejected, or has an unknown outcome.
+    #: Why the submission was rejected, or has an unknown outcome.
     reason = ""
     #: The trace context of its commands, if they have one.
     trace = b""
@@ -161,7 +162,7 @@ class Submission:
         self.sent = self.rejected = 0
         #: The number of commands whose outcome was reported, and the log index of the first.
         self.settled = self.first = 0
-        #: True while the request, and so its source, waits to learn the machine version in force.
+        #: True while the submission, and so its source, waits to learn the machine version in force.
         self.is_paused = False
         #: True if later calls of its kind may join, without a check of their machine version.
         self.is_open = False
@@ -171,7 +172,7 @@ class Submission:
         return self.settled >= len(self.payloads)
 
     def add(self, command: Any, payload: bytes, pending: Pending[Any]) -> bool:
-        """Add a command to this unsent request. Return False if it is full or takes no more commands."""
+        """Add a command to this unsent submission. Return False if it is full or takes no more commands."""
         size = self.size + len(payload)
         if not self.is_open or size > _MAX_JOINED_BYTES or len(self.payloads) == MAX_BATCH_COMMANDS:
             return False
@@ -182,11 +183,11 @@ class Submission:
         return True
 
     def split_off(self, count: int) -> Submission:
-        """Return the request to which the first ``count`` commands belong, once the leader appended them.
+        """Return the submission to which the first ``count`` commands belong, once the leader appended them.
 
-        That is normally this request. But calls of ``feed`` that share a request move to a new one. Those
-        calls end when they are appended, so what later happens to their entries must not decide the error of
-        the other calls.
+        That is normally this submission. But calls of ``feed`` that share a submission move to a new one.
+        Those calls end when they are appended, so what later happens to their entries must not decide the
+        error of the other calls.
         """
         if not self.is_feed or self._is_whole:
             return self
@@ -196,16 +197,16 @@ class Submission:
         return head
 
     def split(self, count: int) -> Submission:
-        """Return the request to which the next ``count`` commands belong, which are to be sent alone.
+        """Return the submission to which the next ``count`` commands belong, which are to be sent alone.
 
-        That is a new request if they are calls that only share this one.
+        That is a new submission if they are calls that only share this one.
         """
         if self.on_split is not None:
             return self.on_split(count)
         return self.cut(count) if self.is_feed and not self._is_whole else self
 
     def cut(self, count: int) -> Submission:
-        """Move the first ``count`` calls, each of which has its own future, to a new request."""
+        """Move the first ``count`` calls, each of which has its own future, to a new submission."""
         commands, payloads, futures = self.commands, self.payloads, self.futures
         lists = commands[:count], payloads[:count], futures[:count]
         head = Submission(*lists, self._report, is_feed=self.is_feed)
@@ -244,7 +245,7 @@ class Submission:
     def on_applied(self, first: int, results: Sequence[Any], *, is_repeat: bool = False) -> None:
         """Record that this node's state machine applied the next commands from index ``first`` on.
 
-        With ``is_repeat``, the results are those of other requests with the same idempotency keys.
+        With ``is_repeat``, the results are those of other submissions with the same idempotency keys.
         """
         if self.counters is not None and (start := self._counted) < len(self.payloads):
             self._counted += len(results)
@@ -255,10 +256,10 @@ class Submission:
             self._settle(Outcomes(self.settled, self.settled + len(results), first, results))
 
     def reject(self, reason: str) -> None:
-        """Fail the request because its remaining commands will never be applied."""
+        """Fail the submission because its remaining commands will never be applied."""
         is_in_flight = self.sent - self.rejected > self.settled
         if is_in_flight or (self.settled and (self._is_whole or self.is_feed)):
-            # Some commands may be in the log, so `Offline` would be false for the request as a whole.
+            # Some commands may be in the log, so `Offline` would be false for the submission as a whole.
             self.mark_unknown(f"only a part of the batch was rejected ({reason})")
         else:
             if self.counters is not None:
@@ -283,7 +284,7 @@ class Submission:
         self._settle(Outcomes(self.settled, len(self.payloads), 0, (), error))
 
     def _settle(self, outcomes: Outcomes) -> None:
-        # A request that spans batches may have failed while one of them was still in flight.
+        # A submission that spans batches may have failed while one of them was still in flight.
         if self.settled < len(self.payloads):
             self.settled = outcomes.stop
             if self.account is not None:
@@ -292,18 +293,18 @@ class Submission:
             self._report(self, outcomes)
 
 
-def resolve_each(request: Submission, outcomes: Outcomes) -> None:
+def resolve_each(submission: Submission, outcomes: Outcomes) -> None:
     """Resolve the future of each command with its own outcome."""
     start, stop, first, results, error = outcomes
-    futures = request.futures[start:stop]
+    futures = submission.futures[start:stop]
     if error is not None:
-        for command, pending in zip(request.commands[start:stop], futures, strict=True):
+        for command, pending in zip(submission.commands[start:stop], futures, strict=True):
             if not pending.done():
                 pending.set_exception(error([command]))
         # A whole backlog may fail at once, and its errors would take as much memory again as it does.
-        request.futures[start:stop] = futures[-1:] * len(futures)
+        submission.futures[start:stop] = futures[-1:] * len(futures)
         return
-    commands = request.commands[start:stop]
+    commands = submission.commands[start:stop]
     for pending, applied, result, command in zip(
         futures, applied_from(first), results, commands, strict=False
     ):
@@ -317,48 +318,48 @@ def resolve_each(request: Submission, outcomes: Outcomes) -> None:
             pending.set_result(applied)
 
 
-def resolve_executions(request: Submission, outcomes: Outcomes) -> None:
+def resolve_executions(submission: Submission, outcomes: Outcomes) -> None:
     """Resolve the futures as `resolve_each` does, and warn of a result that nobody awaits."""
     start, stop, _, _, error = outcomes
     if error is None:  # asyncio itself logs an error that nobody retrieves.
-        report_unawaited("execute", request.futures, request.commands, start, stop)
-    resolve_each(request, outcomes)
+        report_unawaited("execute", submission.futures, submission.commands, start, stop)
+    resolve_each(submission, outcomes)
 
 
-def resolve_feeds(request: Submission, outcomes: Outcomes) -> None:
+def resolve_feeds(submission: Submission, outcomes: Outcomes) -> None:
     """Resolve the future of each command with the index at which the leader has appended it."""
     start, stop, first, _, error = outcomes
     if error is not None:
-        resolve_each(request, outcomes)
+        resolve_each(submission, outcomes)
         return
-    for index, pending in enumerate(request.futures[start:stop], first):
+    for index, pending in enumerate(submission.futures[start:stop], first):
         if not pending.done():
             pending.set_result(Index(index))
 
 
 def resolve_whole(*, many: bool, feed: bool) -> Callable[[Submission, Outcomes], None]:
-    """Return the callback that resolves the single future of a request with its commands' outcomes.
+    """Return the callback that resolves the single future of a submission with its commands' outcomes.
 
     The future completes with the last command, or with the first one that fails. With ``feed``, it gets no
     results of the state machine, but only a range of indices if ``many``, or else one index.
     """
     results: list[Any] = []
 
-    def report(request: Submission, outcomes: Outcomes) -> None:
+    def report(submission: Submission, outcomes: Outcomes) -> None:
         if not feed and outcomes.error is None:
-            report_unawaited("execute_many", request.futures, request.commands)
-        pending, last = request.futures[0], outcomes.first + outcomes.stop - outcomes.start - 1
+            report_unawaited("execute_many", submission.futures, submission.commands)
+        pending, last = submission.futures[0], outcomes.first + outcomes.stop - outcomes.start - 1
         pairs = zip(
-            outcomes.results, request.commands[outcomes.start : outcomes.stop], strict=False
+            outcomes.results, submission.commands[outcomes.start : outcomes.stop], strict=False
         )
         results.extend(it.decode(call) if type(it) is EncodedResult else it for it, call in pairs)
-        if pending.done() or outcomes.stop < len(request.payloads):
+        if pending.done() or outcomes.stop < len(submission.payloads):
             return
         if outcomes.error is not None:
-            pending.set_exception(outcomes.error(request.commands))
+            pending.set_exception(outcomes.error(submission.commands))
         elif feed:
-            pending.set_result(IndexRange(request.first, last) if many else Index(last))
+            pending.set_result(IndexRange(submission.first, last) if many else Index(last))
         else:
-            resolve_batch(pending, request.first, last, results)
+            resolve_batch(pending, submission.first, last, results)
 
     return report

@@ -25,7 +25,7 @@ _RETRY_DELAY: Final = 0.05
 class WatchStarts:
     """The watches of this node that do not know their first revision yet.
 
-    ``resume`` is called with each request that no longer waits for one of them.
+    ``resume`` is called with each submission that no longer waits for one of them.
 
     Attributes:
         pending: The numbers of those watches.
@@ -42,7 +42,8 @@ class WatchStarts:
     def start(self, request: EventRequest) -> asyncio.Future[EventPage]:
         """Read the current revision for a request without ``since``, until that succeeds or is cancelled."""
         if lane := self._callers.by_source.get(APPLICATION):
-            lane[-1].is_open = False  # A later command must not join a request that is not paused.
+            # A later command must not join a submission that is not paused.
+            lane[-1].is_open = False
         self._last += 1
         self.pending.add(self._last)
         task = self._loop.create_task(self._read(request), name="mosaik watch")
@@ -56,14 +57,14 @@ class WatchStarts:
             except QueryOffline:
                 await asyncio.sleep(_RETRY_DELAY)
 
-    def pause(self, request: Submission) -> None:
-        """Keep a request from being sent until the pending watches have started."""
-        request.is_paused, request.after_watch = True, self._last
+    def pause(self, submission: Submission) -> None:
+        """Keep a submission from being sent until the pending watches have started."""
+        submission.is_paused, submission.after_watch = True, self._last
 
     def _on_done(self, number: int, _: object) -> None:
         self.pending.remove(number)
         if lane := self._callers.by_source.get(APPLICATION):
             oldest = min(self.pending, default=inf)
-            for request in [each for each in lane if 0 < each.after_watch < oldest]:
-                request.after_watch = 0
-                self._resume(request)
+            for submission in [each for each in lane if 0 < each.after_watch < oldest]:
+                submission.after_watch = 0
+                self._resume(submission)

@@ -20,9 +20,9 @@ def _floods_with(fault: str, mean_seconds: float) -> Scenario:
 
 @bug(Property.ACKNOWLEDGED, seeds=10, scenario=_floods_with("leadership transfer", 0.3))
 def returned_commands_lose_their_order(patch: pytest.MonkeyPatch) -> None:
-    """The requests that the leader has returned are sent again last first."""
+    """The submissions that the leader has returned are sent again last first."""
     put_back = Lanes.put_back
-    replaces(put_back, lambda lanes, requests: put_back(lanes, reversed([*requests]))).plant(patch)
+    replaces(put_back, lambda lanes, returned: put_back(lanes, reversed([*returned]))).plant(patch)
 
 
 @bug(Property.ACKNOWLEDGED, seeds=10, scenario=_floods_with("crash leader", 6.0))
@@ -33,7 +33,7 @@ def command_in_doubt_is_shed(patch: pytest.MonkeyPatch) -> None:
     def retry(self: OwnSession) -> None:
         for each in list(self.executions):
             if each.sequence and each.deadline - self._clock() < 1.0:
-                each.request.reject("it is too late to send it again")
+                each.submission.reject("it is too late to send it again")
         self._prune()
         original(self)
 

@@ -67,8 +67,8 @@ def proposal_is_matched_by_index_only(patch: pytest.MonkeyPatch) -> None:
 def unknown_outcome_is_reported_as_rejected(patch: pytest.MonkeyPatch) -> None:
     """The caller is told that a command was not applied, although it may be."""
 
-    def mark_unknown(request: Submission, reason: str) -> None:
-        request.fail(lambda: Offline(f"rejected: {reason}", request.commands))
+    def mark_unknown(submission: Submission, reason: str) -> None:
+        submission.fail(lambda: Offline(f"rejected: {reason}", submission.commands))
 
     patch.setattr(Submission, "mark_unknown", mark_unknown)
 
@@ -93,8 +93,8 @@ def every_second_command_is_rejected(patch: pytest.MonkeyPatch) -> None:
 def unknown_outcome_is_never_reported(patch: pytest.MonkeyPatch) -> None:
     """The affected caller waits forever, while all others are served."""
 
-    def mark_unknown(request: Submission, reason: str) -> None:
-        """Leave the request pending."""
+    def mark_unknown(submission: Submission, reason: str) -> None:
+        """Leave the submission pending."""
 
     patch.setattr(Submission, "mark_unknown", mark_unknown)
 
@@ -322,13 +322,17 @@ def session_retry_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
 def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
     """`execute_many` returns before the remaining commands are committed."""
 
-    def applied(request: Submission, index: int, results: Sequence[Any], **options: bool) -> None:
-        if request._is_whole and not (request.is_feed or request.wrap or request.futures[0].done()):
-            count = len(request.commands)
-            request.futures[0].set_result(
+    def applied(
+        submission: Submission, index: int, results: Sequence[Any], **options: bool
+    ) -> None:
+        if submission._is_whole and not (
+            submission.is_feed or submission.wrap or submission.futures[0].done()
+        ):
+            count = len(submission.commands)
+            submission.futures[0].set_result(
                 AppliedRange(index, index + count - 1, [results[0]] * count)
             )
-        original(request, index, results, **options)
+        original(submission, index, results, **options)
 
     original = Submission.on_applied
     patch.setattr(Submission, "on_applied", applied)
