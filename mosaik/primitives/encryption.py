@@ -4,13 +4,14 @@ The only files that this module accesses are the key files.
 
 Theory of operation
 -------------------
-A *message* is ``salt (24) ‖ ciphertext ‖ tag (16)``. It is encrypted with AES-256-GCM under a subkey of its
-own, which HKDF-SHA256 expands from the key and the random salt. No subkey is used twice, so the nonce is
-constant, and GCM's limit of 2**32 random nonces per key does not apply. No counter is used, so a crash, a
+An encrypted message is ``salt (24) ‖ ciphertext ‖ tag (16)``. It is encrypted with AES-256-GCM under a subkey
+of its own, which HKDF-SHA256 expands from the key and the random salt. No subkey is used twice, so the nonce
+is constant, and GCM's limit of 2**32 random nonces per key does not apply. No counter is used, so a crash, a
 restored disk or a rewritten index cannot repeat a nonce. The associated data says where the message belongs.
 
-A *stream* is a series of messages of `BLOCK_SIZE` bytes each, and a shorter last one that may be empty. The
-associated data includes each block's number, so a reordered or truncated stream fails authentication.
+An encrypted stream is a series of such messages of `BLOCK_SIZE` bytes each, and a shorter last one that may
+be empty. The associated data includes each block's number, so a reordered or truncated stream fails
+authentication.
 
 A message does not name its key. Whatever holds messages names the keys by `EncryptionKey.id`, and the reader
 checks these first. A message that then fails authentication is corrupt, and not a sign of a wrong key.

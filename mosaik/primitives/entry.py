@@ -134,7 +134,7 @@ class Entry(msgspec.Struct, Generic[C], gc=False, eq=False):
     def session(self) -> SessionHeader | None:
         """The header that identifies the command's sender and its sequence number, or None if it has none.
 
-        Replicas use this *session* header to apply a resent command only once. Raises `CodecError` if a newer
+        Replicas use this header to apply a resent command only once. Raises `CodecError` if a newer
         version of mosaik wrote the header.
         """
         return unwrap(self.payload)[0] if self.kind is EntryKind.COMMAND else None

@@ -22,8 +22,8 @@ All integers are big-endian. The headers of commands that are sent together diff
 byte, so replicas handle them as one `SessionRun` and parse only the first.
 
 Operations 5 and 8 belong to no session, so their numbers are 0. In operation 5, an encoded `Access` follows
-the numbers. In operation 8, a step of a *purge* follows them. A purge erases deleted data from the logs and
-snapshots of every member.
+the numbers. In operation 8, a `PurgeStep` follows them, which is one step in erasing deleted data from the
+members' files.
 
 Operation 9 is a *repeat*: operation 2 or 4 without its command. A leader logs that in place of a command
 which it expects to be skipped, so that arguments which a purge has erased do not return to the disks.
@@ -31,9 +31,8 @@ which it expects to be skipped, so that arguments which a purge has erased do no
 The member that serves a client with a credential puts a *stamp* before each of its payloads, with or
 without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.
 
-The leader of a `Machine` puts the *effects* before all of that: 0xC1, 7, their length in four bytes, and
-their encoding. The effects are the changes that the command made. They are empty if the leader did not run
-the command.
+The leader of a `Machine` puts the command's effects on the state before all of that: 0xC1, 7, their length in
+four bytes, and their encoding. They are empty if the leader did not run the command.
 """
 
 import os
@@ -202,7 +201,7 @@ def without_command(payload: bytes) -> bytes:
 
 
 def stamp(caller: str) -> bytes:
-    """Return the prefix, or *stamp*, that records in a payload the name of the sending client's credential.
+    """Return the prefix that records in a payload the name of the sending client's credential.
 
     The result is empty if the name is empty.
     """
@@ -242,9 +241,9 @@ def split_effects(payload: bytes) -> tuple[bytes | None, bytes]:
 
 
 def require_no_effects(payload: bytes) -> None:
-    """Raise `CodecError` if a submitted payload already has a record of state changes before its command.
+    """Raise `CodecError` if a submitted payload already has effects on the state before its command.
 
-    Only the leader may add that record, the *effects*, after it has run the command.
+    Only the leader may add a command's effects, after it has run the command.
     """
     if payload[:2] == _EFFECTS:
         raise CodecError("a command came with effects, which only the leader may add")

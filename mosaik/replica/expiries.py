@@ -1,9 +1,8 @@
 """Tracks when members' tickets, clients' credentials and certificates expire, to warn in time.
 
-A *ticket* is the credential that allows a node to join a group. Lifetimes range from minutes to years, so a
-warning begins at a share of the lifetime. That share is below the third at which renewal is customary. Where
-the start is not stated, the lifetime counts from when this node first saw the end date. All times are seconds
-since 1970.
+The lifetime of a `Ticket`, a credential or a certificate may be minutes or years, so a warning begins at a
+share of the lifetime. That share is below the third at which renewal is customary. Where the start is not
+stated, the lifetime counts from when this node first saw the end date. All times are seconds since 1970.
 """
 
 import time

@@ -7,10 +7,10 @@ The operator gives it to each member. It never travels through the log or a link
 old key may be a member. Until the rotation is finished, a member accepts both keys and proves both to its
 peers (see `bonds.handshake`). Nothing is recorded until then, so taking the new key away undoes it.
 
-Finishing raises the *floor*, the first generation that is still valid. The floor spreads over the bonds,
-and a member believes it only from a peer that has proved a key of that generation. It does not go through
-the log, because a leader with the old key could withhold the entry. Each member records the floor in its
-data directory, and reads it before it accepts a link.
+Finishing raises the *generation floor*, which is the first generation of the key that is still valid. The
+floor spreads over the bonds, and a member believes it only from a peer that has proved a key of that
+generation. It does not go through the log, because a leader with the old key could withhold the entry. Each
+member records the floor in its data directory, and reads it before it accepts a link.
 
 The old key is retired before its members are removed, or they would join again at once. The voters with
 the new key must be a majority. They then hold every committed entry, and can commit the removals alone.

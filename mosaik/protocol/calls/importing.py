@@ -1,26 +1,27 @@
-"""`Import` implements ``execute_each``: it submits many commands (*rows*), in batches (*rounds*).
+"""`Import` implements ``execute_each``: it submits a long series of commands, a batch at a time.
 
 Theory of operation
 -------------------
-Each *row* is a command in the handle's session, which keeps the order and applies it once, also
-through a failover. Rows are sent in *rounds*, and a round is read only when the previous one has all its
+Each item of the series is an *input row*, which has nothing to do with the rows of a `Machine`'s state. It is
+sent as a command in the handle's session, which keeps the order and applies it once, also through a failover.
+Input rows are sent in batches, called *rounds*. A round is read only when the previous one has all its
 outcomes. So at most one round is in memory, delays another caller, or has an unknown outcome.
 
 **Packs.** For a `Machine`, a round is first sent as one command, a `Pack`. Its result is how many of the
-first rows have succeeded; see `mosaik.machines.machine.evaluation.packs`. Only then are the other rows sent
-one by one, so they cannot overtake the pack, and each gets its own error. A pack whose outcome is unknown
-is never followed by its rows. After each pack that applies less than half of its rows, twice as many rounds
-go unpacked, so rows that do not suit a pack cost little more than without one.
+first input rows have succeeded; see `mosaik.machines.machine.evaluation.packs`. Only then are the other rows
+sent one by one, so they cannot overtake the pack, and each gets its own error. A pack whose outcome is
+unknown is never followed by its rows. After each pack that applies less than half of its rows, twice as many
+rounds go unpacked, so rows that do not suit a pack cost little more than without one.
 
-**The size of a round** starts at one row, and adapts to the time that the last round took. The latency that
-even a single row has is allowed in addition, because otherwise a distant leader would get the rows one by
-one.
+**The size of a round** starts at one input row, and adapts to the time that the last round took. The latency
+that even a single row has is allowed in addition, because otherwise a distant leader would get the rows one
+by one.
 
-**Stopping.** A row that cannot be read or encoded ends its round early, so exactly the rows before it are
-applied. A rejection is known only when the rest of its round is in the log, and that rest is applied.
+**Stopping.** An input row that cannot be read or encoded ends its round early, so exactly the rows before it
+are applied. A rejection is known only when the rest of its round is in the log, and that rest is applied.
 
-**The report** is a function of the current `_Round` alone. Its rows are in doubt from before they are sent
-until their outcomes are stored, and one assignment starts the next round. The report is therefore true
+**The report** is a function of the current `_Round` alone. Its input rows are in doubt from before they are
+sent until their outcomes are stored, and one assignment starts the next round. The report is therefore true
 wherever a `KeyboardInterrupt` strikes. Only `send` needs the event loop: a blocking handle runs all else,
 including the application's iterator and callbacks, on the caller's thread.
 """
@@ -59,12 +60,12 @@ from mosaik.errors import (
 )
 from mosaik.primitives.pack import Pack
 
-#: The default seconds for which a row is retried. An import should outlast several elections.
+#: The default seconds for which an input row is retried. An import should outlast several elections.
 ROW_TIMEOUT: Final = 60.0
-#: A round takes no further row once it has this many rows, or bytes.
+#: A round takes no further input row once it has this many of them, or this many bytes.
 MAX_ROUND_ROWS: Final = 512
 _MAX_ROUND_BYTES: Final = 512 << 10
-#: A round is packed if it has at least this many rows, and at most this many bytes.
+#: A round is packed if it has at least this many input rows, and at most this many bytes.
 _MIN_PACK_ROWS: Final = 8
 _MAX_PACK_BYTES: Final = 2 * _MAX_ROUND_BYTES
 #: The most rounds that go unpacked after a pack that has not paid off.
@@ -75,11 +76,11 @@ _ROUND_TIME: Final = 0.05
 _READ_TIME: Final = 0.005
 #: Seconds for which an interrupted import waits for the outcomes of its round.
 _GRACE: Final = 3.0
-#: The errors that refuse a command for what it is. The rows of such a pack are judged one by one.
+#: The errors that refuse a command for what it is. The input rows of such a pack are judged one by one.
 _REFUSALS: Final = (*ERROR_RESULTS, CodecError, VersionNotInForce)
 #: After any other error, a command may have taken effect.
 _WITHOUT_EFFECT: Final = (*_REFUSALS, GroupMismatch, InvalidTicket, Offline, WrongKey)
-#: The most ranges of rows that a message lists.
+#: The most ranges of input rows that a message lists.
 _MAX_RANGES: Final = 20
 
 
@@ -116,7 +117,7 @@ class ImportTarget(NamedTuple):
 
 
 class Import:
-    """The state of one call of ``execute_each``, which submits many commands (rows) in batches (rounds)."""
+    """The state of one call of ``execute_each``, which submits a series of commands in rounds."""
 
     def __init__(
         self,
@@ -135,7 +136,7 @@ class Import:
         self._to_skip = skip
         self._round = _Round(skip)
         self._round_rows = 1
-        #: The seconds of the fastest round since the last one of a single row.
+        #: The seconds of the fastest round since the last one of a single input row.
         self._latency = inf
         #: The rounds that are still to go unpacked, and how many did after the last pack.
         self._unpacked_rounds = self._pack_pause = 0
@@ -229,7 +230,7 @@ class Import:
         pack = Pack([*payloads])
         try:
             future = self._submit(pack, self._encode(pack), self._timeout, commands)
-        except MosaikError:  # Its rows together may have too many values, for example.
+        except MosaikError:  # Its input rows together may have too many values, for example.
             return 0
         try:
             await _wait_for([future])
@@ -263,7 +264,7 @@ class Import:
 
     def _finish_round(self) -> None:
         """Report the current batch's outcomes and start a new batch, or raise what stops the import."""
-        # An error's traceback has this frame, so a variable that leads back to it would keep the rows.
+        # An error's traceback has this frame, so a variable that leads back to it would keep the input.
         if self._stopping_error() is not None:
             raise cast("BaseException", self._stopping_error())
         current = self._round
@@ -280,7 +281,7 @@ class Import:
         for error in self._round.errors().values():
             if not self._on_rejected or not isinstance(error, Rejected):
                 return error
-            if isinstance(error, PermissionDenied):  # It would refuse all further rows too.
+            if isinstance(error, PermissionDenied):  # It would refuse all further commands too.
                 return error
         return self._round.error
 
@@ -328,10 +329,10 @@ class Import:
 def describe_outcome(
     skip: int, failed: Collection[int], in_doubt: Sequence[int], option: str
 ) -> str:
-    """Return a text that says which rows of a stopped import were applied, and how to continue.
+    """Return a text that says which input rows of a stopped import were applied, and how to continue.
 
     ``skip``, ``failed`` and ``in_doubt`` are the attributes of `ImportStopped`. ``option`` is the text that
-    precedes the number of rows to skip.
+    precedes the number of input rows to skip.
     """
     left_out = [number for number in failed if number < skip]
     exceptions = sorted([*left_out, *(number for number in in_doubt if number < skip)])

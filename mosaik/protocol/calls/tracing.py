@@ -2,11 +2,11 @@
 
 Theory of operation
 -------------------
-A trace context travels *beside* its command, as an *offer*: the context together with the command's session
-and sequence number. The payload is the same with and without it, so it cannot affect a command's hash, a
-limit or a replica. The sender offers it again with every attempt, so it reaches a new leader too. A member
-keeps what it was offered in its `TraceTable`, from where it goes on to the leader. A context that is lost or
-invalid costs only spans.
+A trace context travels outside its command's payload, as an *offer*: the context together with the command's
+session and sequence number. The payload is the same with and without an offer, so it cannot affect a
+command's hash, a limit or a replica. The sender offers it again with every attempt, so it reaches a new
+leader too. A member keeps what it was offered in its `TraceTable`, from where it goes on to the leader. A
+context that is lost or invalid costs only spans.
 """
 
 import asyncio

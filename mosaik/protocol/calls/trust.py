@@ -2,7 +2,7 @@
 
 A caller that awaits its call holds the command in any case, and makes no further call meanwhile, so a refusal
 would save no memory. At the time of a call it is not known whether the caller will await it. So each task is
-trusted with *one* unfinished call, which is not refused and does not count. Its further calls do count. A
+trusted with one unfinished call, which is not refused and does not count. Its further calls do count. A
 blocked thread is trusted like a task.
 
 A task may end or be cancelled before its call has finished. That call is *abandoned*, and counts from then

@@ -1,7 +1,7 @@
 """Witness reads: linearizable queries for which the leader need not contact its followers.
 
 A *worker* is a client process on the same host as a member. It reads that member's term from a file, and
-sends this *testimony* with its queries. That can replace the *round* of heartbeats with which the leader
+sends it with its queries as a `Testimony`. That can replace the round of heartbeats with which the leader
 confirms that it still leads.
 
 Theory of operation
@@ -17,14 +17,15 @@ with a member, and so can look at that member's term itself. No clock is involve
 2. **The worker looks after its calls began.** For each frame of queries, a resent one too, it reads the file
    and then tests the lock of that same file. The lock proves that the writing process still has the replica
    open. An incarnation would not, since it survives a restart and a move to another host. Each testimony has
-   a new file, so no member lends its lock to its predecessor's contents, and no read is torn.
+   a new file, so a member's lock never vouches for what its predecessor wrote, and no read is torn.
 3. **The leader judges it as a follower's own request**; see `mosaik.consensus.raft.read_index`. That covers
    another term or cluster, a transfer of leadership and a change of the voters. The query runs once the
    leader has applied what was committed at its arrival.
 4. **Everything else gets a round:** five voters, a worker beside the leader or a learner, a client on another
    host, a system other than Linux, or evidence that is missing or invalid.
-5. **Nothing depends on evidence but the answer to its own frame.** It is no input of the core, earns no lease
-   and does not wake a quiescent group. A client that lies can get a stale answer only for itself.
+5. **Nothing depends on evidence but the answer to its own frame.** It is no input of the core, causes no read
+   lease to be granted, and does not wake a quiescent group. A client that lies can get a stale answer only
+   for itself.
 
 A frozen member still testifies, and rightly: it cannot vote, and its store's lock keeps other processes out.
 That does not hold for a store on a server, which another host can take over unnoticed. A member with such a

@@ -1,4 +1,4 @@
-"""Two priorities (*lanes*) on a client's connection, so that pings and lease renewals overtake bulk data.
+"""Two priorities on a client's connection, so that pings and lease renewals overtake bulk data.
 
 Theory of operation
 -------------------

@@ -1,4 +1,4 @@
-"""How the caller of a purge waits for the *sweeps* (background jobs on all rows), and then for the members.
+"""How the caller of a purge waits for the machine's sweeps (`SweepReport`), and then for the members.
 
 It needs only reports, so `Group.purge` and `Operator.purge` share it.
 """

@@ -11,7 +11,7 @@ from mosaik.protocol.reports.operations import TimerReport
 class Timers:
     """Lists, cancels and retries the timers of a `Machine`. `Group.timers` and `Operator.timers` return it.
 
-    A *timer* runs a command at a later time. This class also covers *backfills*, which call a method for each
+    This covers the commands that are to run at a later time, and the backfills that call a method for each
     row of an attribute in the background. Each method needs a quorum, runs no code of the application, and
     raises the errors of `Tasks`.
     """

@@ -1,4 +1,4 @@
-"""The progress of *sweeps*: background work on all rows of a `Machine`'s attribute, like an index build."""
+"""The progress of background work on all rows of a `Machine`'s attribute, such as building an index."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
 """The base classes that skip duplicate commands and apply the others to the state machine.
 
-A caller numbers its commands within a *session*, and the *session table* remembers which numbers and
-idempotency keys were used, so that a retried command runs only once.
+A retried command runs only once, because the `SessionTable` remembers which sequence numbers and idempotency
+keys were used.
 
 `Executor` decides which commands run. That decision is the same on every replica, and on the leader
 of a `Machine` when it runs commands ahead of their commit. `ReplicaExecutor` adds what a

@@ -8,10 +8,10 @@ A request that finds no event waits in an index by key or prefix. After each chu
 entries, the new events are looked up in that index. A write therefore costs one lookup per distinct
 prefix length, however many requests wait.
 
-The request of a watch stays in the index when it matches, and its events are *pushed* to it as a `Part`.
-Equal requests share that part. A request has room for one page of parts. When the next
-part does not fit, the request wakes and ends with an ordinary page. The watcher asks again only when it
-has consumed both, and that is all the flow control there is.
+The request of a watch stays in the index when it matches, and the member sends it the matching events as a
+`Part`. Equal requests share that part. A request has room for one page of parts. When the next part does not
+fit, the request wakes and ends with an ordinary page. The watcher asks again only when it has consumed both,
+and that is all the flow control there is.
 
 A waiting request has received every match up to `Watchers._seen`, and continues from there when it wakes.
 Events that a chunk both adds and drops are looked up before they are dropped. So writes to other keys

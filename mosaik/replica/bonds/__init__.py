@@ -1,9 +1,9 @@
 """Bonds: the authenticated connections between the members of a group.
 
 A bond is a stream of a connection, on which both ends have proved that they know the group key. If the group
-requires *tickets*, which are proofs of a node's right to join, both ends hold valid ones. Each pair of
-members has one bond per group. A node's *entry* is its signed discovery record, with its addresses, groups
-and tickets, and the *catalog* holds the entries of all known nodes.
+requires a `Ticket`, both ends hold a valid one. Each pair of members has one bond per group. In this package,
+a node's *entry* is not a log entry but its `PeerEntry`, with its addresses, groups and tickets. Discovery's
+`Catalog` holds the entries of all known nodes.
 
 * `mesh` decides which peers to dial and keeps one bond per peer. Start reading there.
 * `peering` holds what the groups of a node share, and `connection` is the shared connection to a peer.

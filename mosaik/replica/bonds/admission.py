@@ -1,7 +1,7 @@
-"""Admission control: which peers may connect to a group, judged by their credentials (*tickets*).
+"""Admission control: which peers may connect to a group, judged by their tickets (`Ticket`).
 
-A peer's tickets are in its *entry*, which is its signed discovery record. The group's *validators* check
-them, and the result is a *verdict*.
+A peer's tickets are in its `PeerEntry`. Each `TicketValidator` of the group checks them, and the result is a
+*verdict*.
 
 Theory of operation
 -------------------

@@ -1,14 +1,13 @@
 """Detects misconfigured peers, which run the same machine under the same key with other settings.
 
-A group id is a hash of the key and of named *components*: the consensus parameters, the machine and the
-ticket validators. A peer's *catalog entry* is its discovery record, which lists the ids of its groups.
+A group id is a hash of the key and of named components: the consensus parameters, the machine and the
+ticket validators. A peer lists the ids of its groups in its `PeerEntry`.
 
 Theory of operation
 -------------------
 A peer with other parameters or validators has another group id and never bonds with this node. But
-its id ends with the same *family* (see `GroupConfig`), which is visible in its catalog entry. An
-entry proves nothing, so the mesh dials the peer like any unverified peer, and the two compare the
-components of their ids:
+its id ends with the same family (see `GroupConfig`), which is visible in its entry. An entry proves nothing,
+so the mesh dials the peer like any unverified peer, and the two compare the components of their ids:
 
 1. The initiator sends a `HandshakeStart` that names both groups and proves the key.
 2. The acceptor sends a `Comparison` with its own proof. It includes its components if it accepts
@@ -55,8 +54,7 @@ class Comparisons:
     def other_group(self, signed: SignedPeerEntry) -> Digest | None:
         """Return the id of a similar group that a peer lists instead of this group, or None.
 
-        A similar group is one of the same *family*: it has the same machine and key, but other
-        settings.
+        A similar group has the same machine and key, but other settings.
         """
         family, groups = self._config.family, signed.entry.groups
         # Searching the encoded entry is much faster than going through up to 1024 ids.

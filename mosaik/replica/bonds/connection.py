@@ -1,7 +1,4 @@
-"""The connection to one peer that all groups of a node share. Each group has a stream on it, its *bond*.
-
-A node's *entry* is its signed discovery record. A group is *quiescent* if it is idle and has stopped its
-heartbeats.
+"""The connection to one peer that all groups of a node share. Each group's `Bond` is a stream on it.
 
 Theory of operation
 -------------------
@@ -13,12 +10,12 @@ only a peer that is admitted to some group can open streams.
 
 Whatever concerns the two nodes rather than one group happens once per connection:
 
-* *Entries.* An entry lists all groups of its node, so sending it on each bond would be quadratic. It
+* *Entries.* A `PeerEntry` lists all groups of its node, so sending it on each bond would be quadratic. It
   is sent as a control frame, once per version.
 * *Liveness.* One timer sends the pings and detects silence for all bonds. It ticks at the shortest
   heartbeat interval among them, and ends each bond after that bond's own timeout. A tick does no
-  work per bond while the peer is alive. Quiescent groups *watch* the connection instead of exchanging
-  heartbeats. While any does, every tick sends a ping.
+  work per bond while the peer is alive. Idle groups rely on the connection's pings instead of exchanging
+  heartbeats (see `quiescence`). While any does, every tick sends a ping.
 """
 
 import asyncio
@@ -40,7 +37,7 @@ from mosaik.transport.multiplex import Multiplexer, Substream
 MAX_HANDSHAKES: Final = 32
 #: The most groups whose new bond, dialled by this side of a connection, is still causing work.
 _MAX_SETTLING: Final = 12
-#: The most peers for which a connection remembers the version of the entry that it has sent.
+#: The most peers for which a connection remembers the version of the `PeerEntry` that it has sent.
 _MAX_REMEMBERED: Final = 1024
 
 #: Seconds by which a timer may fire early. uvloop rounds to milliseconds.

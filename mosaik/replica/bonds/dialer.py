@@ -1,14 +1,11 @@
 """Limits on outgoing connections: per address, per shared connection, and for unverified peers.
 
-A *bond* is one group's authenticated stream on the connection that a node's groups share with a peer. A
-peer's *entry* is its discovery record, and the *catalog* holds all entries.
-
 Theory of operation
 -------------------
 **Dial limits.** All groups of a node share one connection per peer, so only one group dials an
 address at a time. The others then use its connection or, if the dial failed, skip the address.
 
-**Pacing.** A new bond wakes its group, which may then bootstrap, elect a leader or catch up. If a
+**Pacing.** A new `Bond` wakes its group, which may then bootstrap, elect a leader or catch up. If a
 thousand groups did so at once, they would delay each other beyond their timeouts and start again,
 without end. So a group dials on a shared connection only in its turn, and keeps the turn until the
 new bond has had its effect (`BondPacer`). Only groups that both nodes run ask for a turn, and a group
@@ -16,12 +13,12 @@ that needs further peers ends its turn. So neither an absent node nor the order 
 their groups holds up the queue. A group never waits for a turn to complete its mesh, because it may
 hold a turn on another connection that cannot end before then. Every turn also has a timeout.
 
-**Peer search.** An *unverified* peer lists the group in its entry but has not proved the key. Any
-node in the network can create any number of such entries, with addresses that take seconds to time
-out. So `PeerSearch` dials only a few unverified peers at a time, and one address per attempt. It
-picks them at random, so that an attacker cannot get ahead in the queue. Half of the picks go to
-peers that discovery is connected to, if there are any: those certainly exist, and a new node has
-often entered the network through a member.
+**Peer search.** The `PeerEntry` of an unverified peer (see `mesh`) proves nothing. Any node in the network
+can create any number of entries that list the group, with addresses that take seconds to time out. So
+`PeerSearch` dials only a few unverified peers at a time, and one address per attempt. It picks them at
+random, so that an attacker cannot get ahead in the queue. Half of the picks go to peers that discovery is
+connected to, if there are any: those certainly exist, and a new node has often entered the network through a
+member.
 
 An attacker also controls how much work it takes to scan the catalog and verify tickets. The search
 therefore uses at most a tenth of the event loop's time.

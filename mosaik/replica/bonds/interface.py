@@ -1,4 +1,4 @@
-"""The public interface of *bonds*, which are the authenticated connections between a group's members."""
+"""The public interface of the connections between a group's members."""
 
 from abc import ABC, abstractmethod
 from collections import Counter

@@ -1,8 +1,5 @@
 """What the groups of one node share: the connections to peers, and the peers' discovery records.
 
-A node's discovery record is called its *entry*, and the *catalog* holds the entries of all known nodes.
-Groups with the same machine and key form a *family*.
-
 Theory of operation
 -------------------
 A node may run a thousand groups, so no event here may cost every group more than a lookup, and
@@ -12,13 +9,13 @@ joining one group must not cost in proportion to the others.
 different groups, there are two, and both sides open further streams on the one that the lower peer id
 dialled. Otherwise the newest is used, because the peer has lost its end of the older one.
 
-*This node's entry* lists all its groups. Signing, sending and verifying it takes time in proportion
-to their number, and so does the pause after each change. Groups that start or end during the pause
+*This node's entry* (its `PeerEntry`) lists all its groups. Signing, sending and verifying it takes time in
+proportion to their number, and so does the pause after each change. Groups that start or end during the pause
 share the next version.
 
-*Other entries.* When one changes, only the groups that the change concerns look at it again: those
-whose family the peer has started or stopped listing, and those that require tickets. A restart or a
-new address concerns every group that the peer lists.
+*Other entries.* When one changes in discovery's `Catalog`, only the groups that the change concerns look at
+it again: those whose family (see `GroupConfig`) the peer has started or stopped listing, and those that
+require tickets. A restart or a new address concerns every group that the peer lists.
 """
 
 import asyncio

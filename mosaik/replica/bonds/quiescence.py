@@ -1,15 +1,14 @@
 """Pauses a group's Raft timers while it is idle (*quiescent*), or waits for its turn to hold an election.
 
-Both save work on a node that runs many groups. The *core* is the group's Raft algorithm, and a *bond* is its
-connection to another member.
+Both save work on a node that runs many groups.
 
 Theory of operation
 -------------------
 **Quiescence.** An idle group stops its heartbeats, and the pings of its connections stand in for them.
-A leader whose log has not grown for a few heartbeats, and whose core has nothing else to do, sends
-`Quiesce` to every bonded member and stops its timers. A follower that has the same log and is idle too
-stops its own. Any other follower replies `Wake`. Both messages travel on the bonds, in order and
-without loss, so they need no acknowledgement.
+A leader whose log has not grown for a few heartbeats, and whose consensus core has nothing else to do, sends
+`Quiesce` on every `Bond` and stops its timers. A follower that has the same log and is idle too stops its
+own. Any other follower replies `Wake`. Both messages travel on the bonds, in order and without loss, so they
+need no acknowledgement.
 
 **The wake-up rule.** A quiescent replica wakes:
 

@@ -9,9 +9,9 @@ a different entry recovers, as long as each entry is readable on some replica.
 
 If no peer has the entry, the replica must eventually start without it, because the others may need
 its vote. But giving up helps only if another replica can lead, and one with a corrupt or empty log
-cannot. So a replica that runs with an intact log (is *participating*) says so in an empty response.
-The requester gives up after `PEER_WAIT` seconds in the presence of such a peer. Otherwise, for
-example while machines start one after another, it waits up to `MAX_WAIT`.
+cannot. So a replica that runs with an intact log says so in an empty response. The requester gives up after
+`PEER_WAIT` seconds in the presence of such a peer. Otherwise, for example while machines start one after
+another, it waits up to `MAX_WAIT`.
 
 If every bonded peer has pruned the entry, the requester gives up at once. It starts without the entry,
 and the leader sends it a snapshot.

@@ -1,7 +1,7 @@
 """The replicated progress of a *purge*, which erases deleted data from the files of every member.
 
-The members do that one at a time, each in its *turn*. Each *step* below is a log entry that changes the
-progress; see `mosaik.services.purge`.
+The members do that one at a time. Each `PurgeStep` is a log entry that changes the progress; see
+`mosaik.services.purge`.
 
 These classes and `MAX_FORMER` are part of the log format. A step may be logged twice.
 """

@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 A sender that does not learn a command's outcome sends it again, so the log may hold the command twice. Each
-sender therefore has a *session*, and puts a *header* with the session's id and a sequence number before each
+sender therefore puts a `SessionHeader`, with the id of its session and a sequence number, before each
 command. This table is fed by the same log as the state machine, and is a function of that log alone. Its
 limits are therefore part of the log format.
 
@@ -156,7 +156,7 @@ class Session(Struct, array_like=True, tag=1, gc=False):
         return replace(self, indices=self.indices.copy(), results=self.results.copy())
 
 
-#: One row of the table, as a snapshot holds it.
+#: One item of the table, as a snapshot holds it.
 SessionState = _Epochs | Session | Access | PurgeState
 
 
@@ -182,7 +182,7 @@ class SessionImage(NamedTuple):
 
 
 def size_of_row(row: SessionState) -> int:
-    """Return the approximate bytes of the cached results in one row of the session table."""
+    """Return the approximate bytes of the cached results in one item of the session table in a snapshot."""
     return row.size + _RESULT_OVERHEAD * len(row.results) if isinstance(row, Session) else 0
 
 

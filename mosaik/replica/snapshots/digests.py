@@ -1,4 +1,4 @@
-"""Compares hashes (*digests*) of the members' states, to detect a machine that is not deterministic.
+"""Compares digests of the members' states, to detect a machine that is not deterministic.
 
 Theory of operation
 -------------------
@@ -14,8 +14,8 @@ when the message arrives, because it would have learned a higher commit index la
 member applies up to the point and captures its state there, unless its own policy asks for fewer snapshots
 than the leader's. A member whose own snapshot is due waits briefly for a point.
 
-A group with few writes may never take a snapshot. The leader therefore also announces a *check* by time: a
-point at which every member hashes its state without writing it.
+A group with few writes may never take a snapshot. The leader therefore also announces a periodic check, which
+is a point at which every member hashes its state without writing it.
 
 All of this is best effort. A member that is busy or disconnected at a point is compared at a later one.
 """

@@ -3,9 +3,9 @@
 Theory of operation
 -------------------
 Unless a machine declares `copies_state`, its generator may read the state at any step. The applier is
-therefore paused until a thread has *drained* the generator into memory. The snapshot store gets the chunks
-only afterwards, so commands never wait for it. The event loop goes on: entries are stored and committed, and
-queries read the state that stands still.
+therefore paused until a thread has read all of the generator's chunks into memory. The snapshot store gets
+the chunks only afterwards, so commands never wait for it. The event loop goes on: entries are stored and
+committed, and queries read the state that stands still.
 
 All members capture their states at the same index, so a generator that hangs would stop the whole group. The
 pause therefore has a limit. The snapshot is discarded if an entry is applied before the generator has ended.

@@ -1,7 +1,7 @@
 """The snapshot manager: it takes snapshots, has the log pruned, and decides when to restore.
 
-The *recorded* snapshot is the one that the log durably names as the point to restart from. The *core* is the
-Raft algorithm, which has that record written and the log pruned.
+The consensus core has each new snapshot recorded in the log as the point to restart from (see `inventory`),
+and has the log pruned.
 
 Theory of operation
 -------------------

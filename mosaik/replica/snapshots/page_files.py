@@ -1,4 +1,4 @@
-"""The *page file*, which keeps a group's rows and idempotency keys on disk, and its *checkpoints*.
+"""The `PageFile` that keeps a group's rows and idempotency keys on disk, and its checkpoints.
 
 A checkpoint is a local snapshot that refers to the pages in that file, and makes a restart faster.
 

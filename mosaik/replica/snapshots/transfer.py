@@ -16,7 +16,7 @@ Both are ignored for a time that doubles with each failure.
 
 A node that is too slow for the group's writes needs snapshot after snapshot, and its status says so. It may
 follow the log for a long time between two of them, while it falls further behind. So the downloads count as
-one *series* until the node has caught up with the leader's commit index.
+one series, which lasts until the node has caught up with the leader's commit index.
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-#: The most characters of a row. That is twice a `Machine`'s largest command, because text is longer.
+#: The most characters of an imported row: twice a `Machine`'s largest command, because text is longer.
 #: Limit: An imported row
 #: Value: {MAX_ROW_SIZE:size} of text, and {MAX_VALUES} values
 #: Beyond it: The row is refused.
@@ -12,7 +12,7 @@ from typing import Final
 #:     that row ends. The command that a row becomes also has the [limits of a
 #:     call](docs/reference/limits.md#calls).
 MAX_ROW_SIZE: Final = 8 << 20
-#: The most cells of a row, and the most values in a cell. It is what a `Machine` allows in a command.
+#: The most cells of a CSV row, and the most values in a cell. It is what a `Machine` allows in a command.
 MAX_VALUES: Final = 100_000
 
 _REMEDY: Final = "split it, or look for a missing quote or line end"
@@ -21,12 +21,12 @@ _JSON_VALUE: Final = rb'(?:[^",\[{]++|"(?:[^"\\]++|\\.)*+")*+[,\[{]'
 
 
 def row_too_large() -> ValueError:
-    """Return the error for a row that is larger than `MAX_ROW_SIZE`."""
+    """Return the error for an imported row that is larger than `MAX_ROW_SIZE`."""
     return ValueError(f"the row exceeds the limit of {MAX_ROW_SIZE >> 20} MiB; {_REMEDY}")
 
 
 def too_many_values() -> ValueError:
-    """Return the error for a row that has more than `MAX_VALUES` values."""
+    """Return the error for an imported row that has more than `MAX_VALUES` values."""
     return ValueError(f"the row exceeds the limit of {MAX_VALUES:,} values; {_REMEDY}")
 
 

@@ -2,9 +2,9 @@
 
 Theory of operation
 -------------------
-Each cell is tried in both readings. If it fits only one, it votes for that. If it fits both with different
-values, it is *ambiguous*. A column gets the reading for which all votes are. If the votes conflict, or if
-there are ambiguous cells and no votes, the user must choose.
+Each cell is tried in both readings. If it fits only one, it votes for that. A cell that fits both with
+different values is ambiguous, and does not vote. A column gets the reading for which all votes are. If the
+votes conflict, or if there are ambiguous cells and no votes, the user must choose.
 
 Only the first vote for each reading and the first ambiguous cell are kept, so the memory is constant.
 """
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from mosaik.protocol.calls.cells.spellings import respell_date, respell_number
 
-#: The number of a row, and its position in the file.
+#: The number of a CSV row, and its position in the file.
 type Place = tuple[int, int]
 
 #: No number or time is longer, and the patterns for them could take long.
@@ -29,7 +29,7 @@ _has_only_a_point: Final = re.compile(r"[^.,]*+\.[^.,]*+").fullmatch
 
 
 class Example(NamedTuple):
-    """A cell, and the place of its row."""
+    """A cell, and the place of its CSV row."""
 
     place: Place
     text: str

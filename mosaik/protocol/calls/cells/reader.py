@@ -1,9 +1,9 @@
 """`CellReader`, which converts a cell of an imported file to the type that its argument or field declares.
 
 Each cell is converted to JSON, and is then decoded like an argument of ``mosaik execute``. The declared type
-alone decides how the text of a CSV cell becomes JSON, so "007" is never a number in one row and a text in the
-next. A cell that does not decode is tried once more, in the spelling that JSON has for that type. For numbers
-and dates, that spelling follows from the `Notation` of the whole column.
+alone decides how the text of a CSV cell becomes JSON, so "007" is never a number in one CSV row and a text in
+the next. A cell that does not decode is tried once more, in the spelling that JSON has for that type. For
+numbers and dates, that spelling follows from the `Notation` of the whole column.
 """
 
 import json
@@ -281,7 +281,7 @@ class CellReader:
     def read_extra(self, cell: Any) -> Any:
         """Read the cell of an extra field, which a Pydantic model allows but does not declare.
 
-        Return `OMITTED` in place of None, because the column has a cell even in rows that lack the field.
+        Return `OMITTED` in place of None, because the column has a cell even in CSV rows that lack the field.
         """
         value = self.read(cell)
         return OMITTED if value is None else value

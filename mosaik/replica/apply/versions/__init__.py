@@ -8,8 +8,8 @@ hold a `MachineSpec`, and a snapshot's metadata holds the newest spec. A log wit
 Neither entry is a command, so a cluster that holds nothing else can still be merged into another.
 
 A `MachineSpec`, or *spec*, describes the state machine: its version, its schema and its default
-values. A spec takes effect when its log entry is *applied*, so a truncation of the log never undoes
-it. The applier first checks that this node's code implements the spec (`MachineCode`), and then
+values. A spec takes effect when its log entry is applied, not when it is appended, so a truncation of the log
+never undoes it. The applier first checks that this node's code implements the spec (`MachineCode`), and then
 migrates a plain `StateMachine`. A `Machine` is migrated by the leader alone; see
 `mosaik.machines.machine.replication.leader.migration`.
 

@@ -1,7 +1,7 @@
 """The hash index over the idempotency keys, which finds a key's possible positions in the `KeyTable`.
 
-A key's position is called its *number*. The index is local to a replica. The table confirms every suggestion,
-so the index decides nothing.
+The table numbers its keys in log order, so a key's number is its position. The index is local to a replica.
+The table confirms every suggestion, so the index decides nothing.
 
 A key belongs to one of `BUCKETS` byte strings. Each has entries of eight bytes, from the oldest to the
 newest: a tag from the key's hash, and the low bits of the key's number. A secret salt keeps callers from

@@ -69,9 +69,9 @@ class Page:
     __slots__ = ("_data", "file", "first", "last_ms", "size", "stop")
 
     def __init__(self, row: PageRow, file: PageFile | None) -> None:
-        """Create a page from a row, and store its data in ``file`` if possible, or else in memory.
+        """Create a page from a snapshot's item. Store its data in ``file`` if possible, or else in memory.
 
-        If the row only names a location in ``file`` (``is_extent``), use the data that is already there.
+        If the item only names a location in ``file`` (``is_extent``), use the data that is already there.
         """
         self.first: Final = row.first
         self.stop: Final = row.stop
@@ -94,9 +94,9 @@ class Page:
         return self._data if self.file is None else self.file.read(self._data)
 
     def to_row[Row: PageRow](self, row_type: type[Row], named: PageFile | None) -> Row:
-        """Return the page as a row for a snapshot.
+        """Return the page as an item of a snapshot.
 
-        If the page is in the file ``named``, the row holds only its location there. Otherwise it holds the
+        If the page is in the file ``named``, the item holds only its location there. Otherwise it holds the
         bytes.
         """
         is_extent = named is not None and self.file is named

@@ -1,6 +1,6 @@
 """The results of commands with idempotency keys, which are kept for retries in compressed pages.
 
-Each replica has its own budget of bytes for them. The newest results are *open*: they are in no page yet.
+Each replica has its own budget of bytes for them. The newest results are in no page yet.
 """
 
 import sys
@@ -82,7 +82,7 @@ class Results:
         self.stop += 1
 
     def close(self) -> ResultPageRow:
-        """Compress the results that are in no page yet into a row, from which the caller makes a page."""
+        """Compress the results that are in no page yet into a `ResultPageRow`, for the caller's new page."""
         data = zstd.compress(msgpack.encode(self.open))
         row = ResultPageRow(self.stop - len(self.open), self.stop, self._last_ms, data)
         self._clear_open()

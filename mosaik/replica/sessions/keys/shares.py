@@ -1,12 +1,12 @@
 """Counts idempotency keys, to limit how many one scope, one credential and the whole group may have.
 
-A *scope* is a namespace for keys, which the application may choose. The counts are replicated, and the
-*period* is the time for which a key is remembered.
+The counts are replicated. For scopes, see `mosaik.primitives.idempotency_key`.
 
 Theory of operation
 -------------------
-Keys are counted in *slices*, each of a 24th of the period. A slice counts until its newest key has expired.
-So the room of an expired key is free at most that much later, and no page is read to free it.
+Keys are counted in time slices, each a 24th of the period for which a key is remembered. A slice counts until
+its newest key has expired. So the room of an expired key is free at most that much later, and no page is read
+to free it.
 
 There may be as many scopes as keys, so a slice has only `COUNTERS` counters for scopes, and as many for
 credentials. When it needs another, it subtracts one from each instead (Misra and Gries, 1982). A count is

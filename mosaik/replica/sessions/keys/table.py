@@ -1,8 +1,7 @@
 """`KeyTable`: a group's idempotency keys, by which it recognizes a command that is sent again.
 
 Unlike a sequence number, a key works even if the retry comes from another session. *Log time* is the
-timestamp in a log entry. A *checkpoint* is a local snapshot for a fast restart, and a *purge* erases deleted
-data.
+timestamp in a log entry.
 
 Theory of operation
 -------------------
@@ -11,20 +10,20 @@ outgrows a threshold writes them to the replica's `PageFile`, if there is one.
 
 1. **Key pages decide.** A *key entry* has the hashes of key and command, the log time, the log index, and
    whether the command was rejected. A page that cannot be read raises, and never makes a key new.
-2. **Result pages decide nothing.** A purge or a budget drops them, and their keys stay; see `results`.
+2. **Result pages decide nothing.** `Group.purge` or a budget drops them, and their keys stay; see `results`.
 3. **The index only suggests** numbers, and the key page confirms each; see `index`.
 4. **Counts are replicated, and bytes are local.** Whether a key is refused depends only on counts; see
    `shares`. The size of a result may differ between versions of the machine's code.
 5. **Only the log lets a key expire.** It is remembered for exactly the group's period of log time, which
    never goes back, not even in a new cluster. No outcome depends on when its page is freed. A longer period
-   would revive the expired keys that a replica still holds, so each change of the limits raises a *floor*,
-   before which all keys stay expired.
+   would revive the expired keys that a replica still holds, so each change of the limits raises the *expiry
+   floor*, a log time before which all keys stay expired.
 
 The limits are those of the last applied configuration entry, so a replay decides as the first run did.
 
 A `copy` shares the pages and the buckets of the index, so it is quick, and another thread may encode it. A
-snapshot holds the pages as they are, and its reader builds an index. A checkpoint names the pages that are
-in the file, and holds the index.
+snapshot holds the pages as they are, and its reader builds an index. A checkpoint (see
+`mosaik.replica.snapshots.page_files`) names the pages that are in the file, and holds the index.
 """
 
 import struct
@@ -83,7 +82,7 @@ class KeyUsage(NamedTuple):
 
 
 class _HeadRow(Struct, array_like=True, tag=8):
-    """The first row of the idempotency keys in a snapshot, with the table's counts and start position.
+    """The first item of the idempotency keys in a snapshot, with the table's counts and start position.
 
     ``salt`` is 0 unless the buckets of the hash index follow.
     """
@@ -100,7 +99,7 @@ class _KeyPageRow(PageRow, tag=10):
 
 
 class _TailRow(Struct, array_like=True, tag=9):
-    """The last row of the idempotency keys in a snapshot: the keys and results that are in no page yet."""
+    """The last item of the idempotency keys in a snapshot: the keys and results that are in no page yet."""
 
     last_ms: int
     last_index: int
@@ -108,14 +107,14 @@ class _TailRow(Struct, array_like=True, tag=9):
     results: list[bytes]
 
 
-#: One row of the table, as a snapshot or a checkpoint holds it.
+#: One item of the table, as a snapshot or a checkpoint holds it.
 KeyRow = _HeadRow | _KeyPageRow | ResultPageRow | BucketRow | _TailRow
 
 
 def size_of_key_row(row: KeyRow) -> int:
-    """Return the approximate bytes of one row of the key table in a snapshot.
+    """Return the approximate bytes of one item of the key table in a snapshot.
 
-    The table's first and last rows count as empty.
+    The table's first and last items count as empty.
     """
     if isinstance(row, PageRow):
         return len(row.data)
@@ -330,11 +329,11 @@ class KeyTable:
         return twin
 
     def rows(self, pins: list[object] | None = None) -> Iterator[KeyRow]:
-        """Return the table as rows for a snapshot. Call it on a `copy`; any thread may then iterate.
+        """Return the table as items of a snapshot. Call it on a `copy`; any thread may then iterate.
 
-        Iterating reads one page at a time. With ``pins``, the rows are for a checkpoint (a local snapshot for
-        a fast restart), and hold only the location of each page that is in the file. The pages are added to
-        ``pins``, and stay in the file while that list refers to them.
+        Iterating reads one page at a time. With ``pins``, the items are for a checkpoint (a local snapshot
+        for a fast restart), and hold only the location of each page that is in the file. The pages are added
+        to ``pins``, and stay in the file while that list refers to them.
         """
         if self._first == self._stop:
             return iter(())
@@ -352,9 +351,9 @@ class KeyTable:
         )
 
     def load(self, rows: Iterator[KeyRow], pins: list[object] | None = None) -> None:
-        """Fill an empty table with the ``rows`` of a snapshot, or raise `CodecError`.
+        """Fill an empty table with a snapshot's items (``rows``), or raise `CodecError`.
 
-        The snapshot's pages go to the file one at a time. With ``pins``, the rows are those of a checkpoint,
+        The snapshot's pages go to the file one at a time. With ``pins``, the items are those of a checkpoint,
         whose pages are already in the file, and the file is neither read nor written.
         """
         head = next(rows, None)
