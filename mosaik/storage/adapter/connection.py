@@ -7,8 +7,8 @@ subclass, or a wrapper with any number of layers. mosaik does not look inside th
 within `opening`, and each built-in store that opens meanwhile reports its connection there.
 
 The same block also passes something in the other direction. A database locks its files, so that a store can
-be used without mosaik. But mosaik takes that lock first, before it calls any code of the application. So it
-*lends* the lock to the database that opens within the block.
+be used without mosaik. But mosaik takes that lock first, before it calls any code of the application. So the
+database that opens within the block relies on mosaik's lock instead of taking it again.
 """
 
 from abc import ABC, abstractmethod
@@ -60,15 +60,15 @@ class Opening(msgspec.Struct):
 
     Attributes:
         lock: The lock file that mosaik holds, and that a database therefore need not take.
-        syncs: mosaik calls `Database.sync` itself in order to record a failure, so the database that has
-            borrowed the lock skips its initial sync.
-        borrower: The database that has borrowed the lock last.
+        syncs: mosaik calls `Database.sync` itself in order to record a failure, so the database that
+            relies on ``lock`` skips its initial sync.
+        lock_user: The latest database that has relied on ``lock``.
         connections: The newest connection of each built-in store that has opened, by the store's ``id``.
     """
 
     lock: Path | None = None
     syncs: bool = False
-    borrower: Connection | None = None
+    lock_user: Connection | None = None
     connections: dict[int, Connection] = {}
 
 
