@@ -67,7 +67,7 @@ def test_most_steps_of_a_healthy_group_are_routine() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", [scenarios.READS, scenarios.CHURN, scenarios.LOANS])
+@pytest.mark.parametrize("scenario", [scenarios.READS, scenarios.CHURN, scenarios.GRANTS])
 def test_skipping_housekeeping_changes_no_step_with_delayed_messages(scenario: Scenario) -> None:
     assert all(compare(seed, replace(scenario, delay=0.05)) for seed in range(3))
 

@@ -30,7 +30,7 @@ class Pace:
     withheld_until: float = -inf
 
 
-class Loan(NamedTuple):
+class Grant(NamedTuple):
     """The leader's record of a read lease that it has granted to a member.
 
     The lease ends at `until`. `last_index` is where the leader's log ended at the grant.
@@ -49,14 +49,14 @@ class LeaseState:
         held_until: The end of this replica's own lease.
         granted_index: The leader's commit index when it granted that lease.
         commits_from: At the leader, when the leases of earlier leaders have ended, so that it may commit.
-        loans: At the leader, the latest lease granted to each member, even if it has ended.
+        grants: At the leader, the latest lease granted to each member, even if it has ended.
         limited_until: At the leader, when all those leases will have ended.
     """
 
     held_until: float = -inf
     granted_index: int = 0
     commits_from: float = -inf
-    loans: dict[Replica, Loan] = field(default_factory=dict[Replica, Loan])
+    grants: dict[Replica, Grant] = field(default_factory=dict[Replica, Grant])
     limited_until: float = -inf
 
     def on_leader_change(self) -> None:

@@ -8,14 +8,14 @@ from tests.simulation.core.network import LinkQuality
 
 __all__ = [
     "BOOTSTRAP",
+    "CHANGING_LEASES",
     "CHURN",
     "COMPACTION",
     "EARLY",
     "FIVE",
+    "GRANTS",
     "GROWTH",
-    "CHANGING_LEASES",
     "LEASES",
-    "LOANS",
     "LOST_ENTRIES",
     "MERGE",
     "MERGE_UNDER_LOAD",
@@ -67,7 +67,7 @@ CHANGING_LEASES = replace(
     LEASES, fault_every=0.8, submit_every=0.4, faults={"change read lease": 1}
 )
 #: Holders fall behind a leader that stays.
-LOANS = replace(
+GRANTS = replace(
     LEASES,
     seconds=10.0,
     fault_every=0.5,

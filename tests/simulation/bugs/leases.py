@@ -32,17 +32,17 @@ def new_leader_does_not_wait_for_leases(patch: pytest.MonkeyPatch) -> None:
 
 
 @lease_bug(Property.LEASE_COVERS_COMMITS, seeds=10, scenario=_short_run(faults={"pause": 2.0}))
-def loan_ends_when_its_holder_stops_using_it(patch: pytest.MonkeyPatch) -> None:
+def grant_ends_when_its_holder_stops_using_it(patch: pytest.MonkeyPatch) -> None:
     """The leader assumes that the holder's clock is as fast as its own."""
-    lend = lease.lend
+    grant_to = lease.grant_to
 
-    def lend_without_margin(core, member):
-        if seconds := lend(core, member):
-            loans = core.leases.loans
-            loans[member] = loans[member]._replace(until=core.lease_now + seconds * lease.USABLE)
+    def grant_without_margin(core, member):
+        if seconds := grant_to(core, member):
+            grants = core.leases.grants
+            grants[member] = grants[member]._replace(until=core.lease_now + seconds * lease.USABLE)
         return seconds
 
-    replaces(lend, lend_without_margin).plant(patch)
+    replaces(grant_to, grant_without_margin).plant(patch)
 
 
 @lease_bug(Property.READ_LINEARIZABLE, seeds=5, ignored=[Property.LEASE_COVERS_COMMITS])

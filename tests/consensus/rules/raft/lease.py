@@ -94,24 +94,24 @@ def new_leader_waits_for_leases_that_are_being_turned_off() -> None:
 
 
 @rule(
-    "the leader commits only what a holder has stored, until the loan ends",
+    "the leader commits only what a holder has stored, until the grant ends",
     bug("it ignores the holder", edits(lease.limit_commit, "stored < index", "False")),
     bug(
-        "the loan ends with the holder's part",
-        edits(lease.lend, " + seconds", " + seconds * USABLE"),
+        "the grant ends with the holder's part",
+        edits(lease.grant_to, " + seconds", " + seconds * USABLE"),
     ),
     bug("no timer ends the wait", edits(leader._quorum_index, "expiry + ", "inf + ")),
 )
 def commit_waits_for_holder() -> None:
     transcript = leased_group(1, 2, 3)
-    do(transcript, "run 0.1")  # The loan must not end at a heartbeat.
+    do(transcript, "run 0.1")  # The grant must not end at a heartbeat.
     index = acquire(transcript, 3)
     do(transcript, "cut 3/1,2", "submit 1 a")
     assert_commit_resumes_after_lease(transcript, 1, index)
 
 
 @rule(
-    "a loan outlasts the removal of its holder",
+    "a grant outlasts the removal of its holder",
     bug("the holder is forgotten", edits(lease.limit_commit, "else 0", "else index")),
 )
 def commit_waits_for_removed_holder() -> None:
@@ -254,7 +254,7 @@ def write_beside_holder(transcript: Transcript, delay: float) -> str:
 
 @rule(
     "a holder that keeps delaying commits gets no lease for a while, but one that seldom does keeps it",
-    bug("it never gets another", edits(lease.lend, "_MAX_DELAYS // 2", "_MAX_DELAYS")),
+    bug("it never gets another", edits(lease.grant_to, "_MAX_DELAYS // 2", "_MAX_DELAYS")),
     bug("no delay counts", edits(lease.limit_commit, "core.lease_now > pace.late_at", "False")),
     bug("a short wait makes up for nothing", edits(lease.limit_commit, "else -1", "else 0")),
     bug("being first makes up for nothing", edits(lease.limit_commit, "pace.delays -= 1", "pass")),
@@ -331,13 +331,13 @@ def deposed_leader_holds_no_commit() -> None:
 
 
 @rule(
-    "a leader that is elected again grants leases regardless of the loans of its earlier term",
+    "a leader that is elected again grants leases regardless of those of its earlier term",
     bug(
         "it requires entries that were truncated",
-        edits(lease.on_elected, "state.loans = {}", "pass"),
+        edits(lease.on_elected, "state.grants = {}", "pass"),
     ),
 )
-def reelected_leader_lends_again() -> None:
+def reelected_leader_grants_again() -> None:
     transcript = leased_group(1, 2, 3)
     do(transcript, "submit 1 a b c d e f", "drop all", "read 3", "deliver 3>1", "drop all")
     do(transcript, "unbond 1 2 died", "unbond 1 3 died", "run 1", "bond all", "run 0.5")
