@@ -1,7 +1,7 @@
 """Raft with automatic membership, as a deterministic state machine.
 
-This package reads no clock, draws no randomness of its own and performs no I/O. A driver passes
-inputs and the time to `Consensus.step`, and carries out the `Effects` that it returns.
+This package reads no clock, draws no randomness of its own and performs no I/O. Its caller, the *driver*,
+passes inputs and the time to `Consensus.step`, and carries out the `Effects` that it returns.
 
 * `step`: the entry point, which sequences everything else.
 * `steady`: when a step may skip its timers and other housekeeping.
@@ -17,9 +17,9 @@ These terms are used throughout the package:
   *incarnation*, with a new id.
 * A *cluster* is the set of replicas that share one log. A group normally has exactly one. To *bootstrap* is
   to create a cluster, and a replica that belongs to none is *uninitialized*.
-* The *configuration* is the log entry that lists the members. A member is a *voter*, or a *learner* that
-  receives the log but has no vote.
-* The *hard state* is what a replica stores beside its entries, such as its term and its vote.
+* The configuration is the log entry that lists the members: the voters, and the learners, which receive the
+  log but have no vote.
+* `HardState` is what a replica stores beside its entries, such as its term and its vote.
 * A *volatile* replica keeps its log only in memory. Any other replica is *durable*.
 """
 

@@ -1,4 +1,4 @@
-"""Recovery from a *suspect tail*: unreadable entries at the end of the log, which may have been committed.
+"""Recovery from unreadable entries at the end of the log that may have been committed (`GroupLog.suspect`).
 
 Theory of operation
 -------------------

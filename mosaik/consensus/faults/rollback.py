@@ -7,9 +7,9 @@ matches the leader only grows. The length of the log would not do, because a new
 replica remembers the highest pair that it has seen from each peer. Leaders distribute these pairs, and their
 own, with heartbeats. Incarnations never decrease either.
 
-A replica whose status shows less than it once acknowledged is *suspected*. Its Raft messages are ignored, and
-it is sent `RolledBack`. It compares that message with its actual state, so a status that merely arrived late
-does no harm. If the claim is true, the replica quarantines itself.
+A replica whose status shows less than it once acknowledged is suspected of a rollback. Its Raft messages are
+ignored, and it is sent `RolledBack`. It compares that message with its actual state, so a status that merely
+arrived late does no harm. If the claim is true, the replica quarantines itself.
 
 A store that was rolled back to a time when it was the sole voter elects itself in new terms, so its pair does
 not decrease. It notices the rollback when another leader contradicts it (`on_safety_violation`).

@@ -1,4 +1,4 @@
-"""Handling of *untrusted* stores: those in which a sync has failed, so a power loss may drop any later write.
+"""Handling of untrusted stores (see `SyncFailure`), in which a power loss may drop any write.
 
 Theory of operation
 -------------------
@@ -6,11 +6,12 @@ Such a replica votes, leads and counts towards a majority like any other. That i
 its term, its vote and the length of its log are recorded outside the store. Entries that it loses become a
 suspect tail (`corrupt_tail`). But a leader can send them again only if another replica has them.
 
-So while any voter is untrusted, an entry is committed only when a *trusted* voter is among those that store
-it (`raft.leader`): one that is durable and whose store has not failed. Every acknowledgement says whether the
-store is trusted. If one voter is untrusted and none is trusted, nothing can be committed, and an untrusted
-voter stops. It waits while a connected voter has reported a longer log, because a later configuration may
-have a trusted voter. A voter that is gone may have stopped for the same reason, so its log does not count.
+So while any voter is untrusted, an entry is committed only when a trusted voter is among those that store it
+(`raft.leader`). That voter must be durable, and its store must have had no failed sync. Every acknowledgement
+says whether the store is trusted. If one voter is untrusted and none is trusted, nothing can be committed,
+and an untrusted voter stops. It waits while a connected voter has reported a longer log, because a later
+configuration may have a trusted voter. A voter that is gone may have stopped for the same reason, so its log
+does not count.
 
 In a durable group, an untrusted learner never stops, because it may have missed a change of the voters. In a
 volatile group without a trusted voter, it stops once its configuration lists it. The group commits without a

@@ -17,7 +17,7 @@ waits one bootstrap timeout for replies and new bonds. It does not declare the l
 longer log of this cluster.
 
 A node that restarts without its identity proves nothing, even at its old address: the voters may be alive
-behind a partition. The survivors and the newcomers then only *suspect* the loss. They report it and change
+behind a partition. The survivors and the newcomers then only suspect the loss. They report it and change
 nothing.
 """
 

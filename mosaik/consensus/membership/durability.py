@@ -6,9 +6,9 @@ A volatile replica loses its log and its vote when its process ends. If it could
 killing it would remove a vote permanently, and a commit could rest on copies that a restart erases. So a
 group has one kind, chosen at bootstrap and stored in every configuration entry:
 
-* A *durable* group is bootstrapped by durable replicas only. Volatile replicas join it as learners and are
+* A *durable group* is bootstrapped by durable replicas only. Volatile replicas join it as learners and are
   never promoted.
-* A *volatile* group is bootstrapped by volatile replicas only, and only while no connected durable replica
+* A *volatile group* is bootstrapped by volatile replicas only, and only while no connected durable replica
   waits to bootstrap. Any replica may vote in it. Once every voter is durable, it survives a restart of all.
   It stays marked as volatile, because its fencing tokens count from the time of its bootstrap.
 """

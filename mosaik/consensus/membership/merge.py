@@ -4,9 +4,9 @@ Theory of operation
 -------------------
 With ``bootstrap_expect`` = 1, nodes that cannot reach each other bootstrap separate clusters. When they meet,
 the leaders exchange `ClusterInfo`. A cluster that has never accepted a command can be abandoned: its leader
-appends ``ABANDON`` with the other cluster's id. The cluster is then *abandoning*: no leader appends a command
-after that entry. Once it is *committed*, no command was or ever will be acknowledged in that cluster. Each
-member then erases its state and joins the other cluster.
+appends ``ABANDON`` with the other cluster's id. No leader appends a command after that entry. Once it is
+committed, no command was or ever will be acknowledged in that cluster. Each member then erases its state and
+joins the other cluster.
 
 If both clusters have committed commands, a merge would lose some. Both continue and report the divergence.
 

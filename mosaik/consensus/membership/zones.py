@@ -6,10 +6,10 @@ A replica names its zone in its `Status`. Zones are not in the log, and no safet
 this module only chooses among the changes that `reconfigure` may make. A member whose zone is unnamed or
 unknown shares it with no other.
 
-Voters are *spread* if every zone has less than half of them. `ranked` orders the candidates so that each
-prefix is as even as it can be: the first member of every zone, then the second, and so on. The *wanted*
-voters are the longest prefix, up to ``max_voters``, that is spread. That may leave places empty: of four
-members in three zones, three vote. If no prefix is spread, all places are filled.
+Voters are *spread over zones* if every zone has less than half of them. `ranked` orders the candidates so
+that each prefix is as even as it can be: the first member of every zone, then the second, and so on. The
+voters should be the longest prefix, up to ``max_voters``, that is spread over zones. That may leave places
+empty: of four members in three zones, three vote. If no prefix is spread, all places are filled.
 
 A vote moves only from voters that are not spread to ones that are. The learner is promoted first, so the
 group is never short of a voter. `next_move` derives each step from the configuration, so any leader can

@@ -1,15 +1,15 @@
-"""Leadership transfer: the leader hands its role to another voter, the *target* (Ongaro's thesis §3.10).
+"""Leadership transfer: the leader hands its role to another voter, the target (Ongaro's thesis §3.10).
 
 The leader stops accepting commands, waits until the target's log matches its own, and sends TimeoutNow. If
 the target has not taken over within an election timeout, the leader resumes normal operation.
 
-The leader prefers a target that is not *behind*. A voter is behind while it restores a snapshot, while it
-replays its log after a start, and while its state lags its log by more than 5 seconds. Such a voter can still
-win an election, but it then transfers the leadership to a voter that is up to date, if there is one.
+The leader prefers a target that is not behind. A voter counts as behind while it restores a snapshot, while
+it replays its log after a start, and while its state lags its log by more than 5 seconds. Such a voter can
+still win an election, but it then transfers the leadership to a voter that is up to date, if there is one.
 
-A leader that an application or operator has chosen is *pinned* until its term ends, the voters change, or one
-of them connects or disconnects. This module only keeps that record. The load balancing in
-`mosaik.services.leadership` leaves a pinned leader in place, even a reluctant one.
+A leader stays pinned (see `TransferState`) until its term ends, the voters change, or one of them connects or
+disconnects. This module only keeps that record. The load balancing in `mosaik.services.leadership` leaves a
+pinned leader in place, even a reluctant one.
 """
 
 from collections.abc import Mapping
@@ -139,7 +139,7 @@ def pin_campaign(core: Core) -> None:
 def is_pinned(core: Core) -> bool:
     """Return True if this replica was chosen on purpose to lead, and the term and the voters are unchanged.
 
-    Load balancing leaves such a *pinned* leader in place.
+    Load balancing leaves such a leader in place.
     """
     return core.transfer.pinned == (core.term, frozenset(core.configuration.voters))
 

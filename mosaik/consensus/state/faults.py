@@ -9,7 +9,7 @@ from mosaik.primitives.position import Cursor
 
 @dataclass(slots=True)
 class RecoveryState:
-    """What a replica knows about the unreadable entries at the end of its log (its *suspect tail*).
+    """What a replica knows about the unreadable entries at the end of its log (`GroupLog.suspect`).
 
     It is meaningful only while `Core.suspect` is set. Owned by `faults.corrupt_tail`.
 
@@ -47,9 +47,9 @@ class AppliedState:
 class SyncFailureState:
     """Which members' stores have had a failed sync, and so may lose later writes in a power loss.
 
-    Such a store is called untrusted. `remedy` is the advice for the operator if this replica's store is
-    untrusted, and otherwise empty. `peers` has each peer whose latest status says that theirs is, with the
-    end of its log in that status. Owned by `faults.sync_failure`.
+    See `SyncFailure`. `remedy` is the advice for the operator if this replica's store is untrusted, and
+    otherwise empty. `peers` has each peer whose latest status says that theirs is, with the end of its log in
+    that status. Owned by `faults.sync_failure`.
     """
 
     remedy: str = ""

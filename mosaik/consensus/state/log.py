@@ -21,8 +21,8 @@ Pruning and installing a snapshot also take effect here at once. ``stable_snapsh
 ``stable`` stays below ``last_pruned``.
 
 Only a bounded `Tail` of entries stays in memory; older entries are read from the store. Terms are known for
-the whole log, checksums only for the tail. Entries are handled in *runs*, which are batches of consecutive
-entries, so nothing here does work per entry.
+the whole log, checksums only for the tail. Consecutive entries are handled together, as a `Run`, so nothing
+here does work per entry.
 
 The tail stores the cumulative size beside each run, so that a size limit needs a binary search instead of a
 scan. Sizes are those of `Run.size`, which do not depend on where runs are split. A run is split only where a
