@@ -13,7 +13,7 @@ Terms
 -----
 - An entry is *sealed* when it is encoded together with its checksum and the checksum of its
   predecessor. Stores keep the sealed bytes unchanged.
-- A batch is *acknowledged* once `Store.commit` has returned.
+- A batch counts as acknowledged once `Store.commit` has returned.
 - The *watermark* records how far each log was acknowledged. It is kept outside the database, so
   that a database that silently loses its end is detected. It may lag by about a second.
 - Entries are *suspect* if they are unreadable and may have been acknowledged; see

@@ -4,8 +4,8 @@ Theory of operation
 -------------------
 A URL has three forms, and each has one use:
 
-- The *full* URL opens the store. It is never shown or written.
-- The *masked* URL (`mask_url`) is shown. Different stores may have the same one, so it is never compared,
+- The full URL opens the store. It is never shown or written.
+- The masked URL (`mask_url`) is shown. Different stores may have the same one, so it is never compared,
   and `require_unmasked` keeps it from being opened.
 - The *location* (`location_of`) is recorded, and compared by `same_location`. It has no user information and
   no option whose name suggests a secret, so a new password or token does not change it. Harmless options

@@ -1,4 +1,4 @@
-"""Finding a log's *segments*, the stored blocks of consecutive entries, with nothing but `Storage.read`.
+"""Finding a log's segments (see `mosaik.storage.engine`) with nothing but `Storage.read`.
 
 Theory of operation
 -------------------

@@ -1,4 +1,4 @@
-"""The *clock offset*: how many milliseconds the timestamps of log entries (*log time*) are ahead of a clock.
+"""The *clock offset*: how many milliseconds the timestamps of log entries (log time) are ahead of a clock.
 
 It is negative if log time is behind. Log time never decreases, so it stays ahead once a wrong clock has moved
 it. Restoring to a point in real time would then select the wrong entries. A member therefore writes its

@@ -1,6 +1,6 @@
 """A point in a log's history, named by an index or by a time.
 
-The state *at* a point is the state after the last entry that the point includes. Log time never
+The state at a point is the state after the last entry that the point includes. Log time never
 decreases, so a point includes a prefix of the log.
 """
 

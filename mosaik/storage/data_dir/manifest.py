@@ -1,4 +1,4 @@
-"""The manifest: the data directory's record of which store holds each of the node's logs.
+"""The data directory's `Manifest`, and how it is stored.
 
 It is the directory ``manifest`` with one small JSON file per log. A file is named after the group key's
 lineage and the state machine, not after the group id, which changes with the group's parameters. Files
@@ -103,7 +103,7 @@ _listings: Final[WeakValueDictionary[Path, _Listing]] = WeakValueDictionary()
 
 
 class Manifest:
-    """The manifest of one data directory.
+    """A data directory's record of which store holds each of the node's logs.
 
     Methods raise `StorageUnavailable` or `StorageFull` if a file cannot be read or written, and
     `StorageMismatch` for an entry of an earlier format.

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-A log is deleted in three steps: its entry is marked as *reset*, the log is deleted, and the entry is removed.
+A log is deleted in three steps: its entry is marked as reset, the log is deleted, and the entry is removed.
 In any other order, a crash would leave an entry without its log, or a log without its entry, and the next
 start would report a lost store or a lost manifest. Only reset entries are ever removed, and such an entry
 expects no store. So a removal cannot switch off the check of a log that is in use.

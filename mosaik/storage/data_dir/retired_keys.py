@@ -1,7 +1,7 @@
-"""The data directory's record of the oldest generation of a group's key that is still valid, the *floor*.
+"""The data directory's record of the oldest generation of a group's key that is still valid (`KeyFloor`).
 
-Each rotation of the key makes a new generation. The record is an empty directory with the floor as its name.
-The highest one counts, so the floor never decreases.
+Each rotation of the key makes a new generation. The record is an empty directory named after the oldest valid
+generation. The highest name counts, so that generation never decreases.
 """
 
 import os

@@ -14,7 +14,7 @@ A join checks the configured store in three steps. Each runs before the step tha
 Identity decides, not location: a store may be moved or copied anywhere. The identity is the store id in the
 log's hard state. Reset, restore and recovery give a log a *successor* of its store id (`next_store_id`), and
 the check accepts successors. So these tools need no access to the data directory, and cannot crash between
-changing the store and changing the manifest. An *empty* successor is accepted only in the recorded location:
+changing the store and changing the manifest. An empty successor is accepted only in the recorded location:
 anywhere else it is the source of an earlier copy that was reset afterwards.
 
 A copy has the store id of its source, so the entry also holds a lower bound of the log's progress. It is
@@ -22,7 +22,7 @@ raised when the log is opened, when it first advances, and when it is closed. Co
 so it misses a copy taken since then; peers detect such a rollback (`mosaik.consensus.faults.rollback`).
 
 That is not enough while a copy is known to be level with the log: a crash could leave the entry at a progress
-that the copy has too. So a log is marked as *copied* by the tool that copies it, and before it is accepted in
+that the copy has too. So a log is marked as copied by the tool that copies it, and before it is accepted in
 another location than last time. While the mark exists:
 
 - A write counts only once its progress is in the entry (`record_write`). The first one that advances the log

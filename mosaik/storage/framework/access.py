@@ -1,7 +1,7 @@
 """`EngineAccess`: the way to an open store's engine, which ends when the store is closed or has failed.
 
 If the engine raises anything but `StorageFull` from a write, the contents of the disk are unknown. The store
-is then *poisoned*: it refuses every further call, and it releases the engine at once so that the store can
+is then poisoned (see `mosaik.storage.contract`), and releases the engine at once so that the store can
 be reopened. Losing the connection to a remote store has the same effect, whichever call detects it.
 """
 

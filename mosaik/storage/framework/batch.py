@@ -22,13 +22,13 @@ removes are corrupt; see `mosaik.storage.framework.repair`.
 The snapshot never lies beyond the end of the log. A batch that would put it there is invalid, and
 a reset forgets the snapshot unless the log continues after its last entry.
 
-A corrupt tail beyond the watermark is *suspect*. This replica may have acknowledged the lost entries,
-so the metadata keeps the suspect range until a batch truncates or resets the log, or the log regains its
-former length.
+A corrupt tail beyond the watermark is suspect (`GroupLog.suspect`). This replica may have acknowledged the
+lost entries, so the metadata keeps the suspect range until a batch truncates or resets the log, or the log
+regains its former length.
 
 A corrupt entry may be followed by intact entries that no other replica has any more. An append or an
 installed snapshot then replaces only the entries up to its own last index, and marks the next one
-*faulty*. The rest are kept, for a peer's repair, until one of them turns out to belong to a different
+as faulty. The rest are kept, for a peer's repair, until one of them turns out to belong to a different
 branch of the log.
 """
 

@@ -1,7 +1,7 @@
 """Read access to a store's logs by group id, whether or not they are open.
 
-The catalog combines the metadata in the engine with the watermark, a separate file that holds a *mark* for
-each log: its last acknowledged entry and metadata revision. The catalog never writes.
+The catalog combines the metadata in the engine with each log's `Mark` in the watermark file. The catalog
+never writes.
 """
 
 from collections.abc import Sequence

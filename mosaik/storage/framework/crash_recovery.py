@@ -11,7 +11,7 @@ three things:
 - The log's metadata is at least as new as the acknowledged revision.
 
 If a check fails, it raises `CorruptEntry`. Beyond the watermark, a write torn by a power loss
-looks the same as later corruption. A corrupt tail there is *suspect*: it is kept and reported,
+looks the same as later corruption. A corrupt tail there is kept and reported (`GroupLog.suspect`),
 but not returned by reads. Corruption earlier in the log is detected when those entries are read.
 """
 

@@ -1,7 +1,7 @@
 """Detection of a store on a database server that was rolled back, for example by restoring a backup.
 
-It applies to every `HasEpoch` engine. The *epoch* counts how often the store has been opened. The *watermark*
-is a local file with a *mark* for each log, which records how far the log was acknowledged.
+It applies to every `HasEpoch` engine. It compares the store with the local `Watermark` file, which records
+epochs and each log's `Mark`.
 
 Theory of operation
 -------------------

@@ -15,7 +15,7 @@ of a draft. The watermark and the store's id do not depend on the format, so the
 Segments and metas are copied as they are. So no encryption key is needed, and a corrupt entry stays corrupt
 until a peer repairs it.
 
-A wrapper, or a subclass that overrides ``read`` or ``state``, did not store logs, but its own *values*. Each
+A wrapper, or a subclass that overrides ``read`` or ``state``, did not store logs, but its own values. Each
 was kept as a segment of a log with a reserved key, and the state record as a meta. They are copied to their
 indexes. So are the values of a store that has the present format beside an unfinished copy in the old one.
 """

@@ -1,6 +1,7 @@
 """Readers of the SQLite, LMDB and RocksDB stores of mosaik 0.13 and 0.14.
 
-Those stores have two *old tables*: the segments by log and first index, and a meta for each log.
+Those stores have two tables, which later formats lack: the segments by log and first index, and a meta for
+each log.
 
 mosaik 0.15 converted a store within its own database, in either direction. If it was interrupted, the
 database has both the old tables and the present ones, and one of them is an unfinished copy. The old tables

@@ -2,11 +2,11 @@
 
 Theory of operation
 -------------------
-A file is a sequence of 32 KiB *blocks*. A block holds *records*, each with a 7-byte header: CRC-32C, length
-and type. A record never crosses a block boundary, and fewer than 7 bytes at the end of a block are padding. A
-*batch* is stored as one FULL record, or as FIRST, any number of MIDDLE, and LAST. In a write-ahead log a
-batch starts with its sequence number and the count of its updates; the next batch has their sum as its
-sequence number.
+A file is a sequence of 32 KiB blocks. A block holds physical records, each with a 7-byte header: CRC-32C,
+length and type. A record never crosses a block boundary, and fewer than 7 bytes at the end of a block are
+padding. A write batch is stored as one FULL record, or as FIRST, any number of MIDDLE, and LAST. In a
+write-ahead log a batch starts with its sequence number and the count of its updates; the next batch has their
+sum as its sequence number.
 
 RocksDB cannot tell a write that was interrupted from a corrupt record, and the functions here can. They rely
 on one fact: mosaik writes a batch only after the previous batch was synced. So an intact batch after a bad

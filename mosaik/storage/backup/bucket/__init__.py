@@ -2,11 +2,10 @@
 
 Theory of operation
 -------------------
-A *base* is an ordinary backup file of one log: a snapshot and the entries since. A *run* holds only
-entries. A *chain* is the bases and runs of one group, cluster and encryption key.
+Each object is a base or a run (see `BackupObject`), and belongs to one `Chain`.
 
 There is no manifest, lock or conditional write, because some S3 servers ignore the conditions. Instead, an
-object's name holds its chain, and the index, checksum and log time of *both* its ends. So:
+object's name holds its chain, and the index, checksum and log time of both its ends. So:
 
 * A listing alone says what can be restored (`coverage`), provided that it is complete (`end_marker`).
 * Objects with the same name have the same entries, and either may replace the other. Members that cut

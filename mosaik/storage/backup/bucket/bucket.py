@@ -1,7 +1,6 @@
-"""`Bucket`, which stores a continuous backup: *bases* (full backups) and *runs* (series of later entries).
+"""`Bucket`, which stores the bases and runs of a continuous backup (see `BackupObject`).
 
-A *chain* is the objects of one cluster under one encryption key. Every method streams, and compresses,
-encrypts and verifies off the event loop.
+Every method streams, and compresses, encrypts and verifies off the event loop.
 """
 
 import builtins

@@ -1,6 +1,6 @@
 """What a continuous backup can restore, judged by the names of its objects, which state their log ranges.
 
-An object is a *base* (a full backup) or a *run* (a series of later entries). This module does no I/O.
+`BackupObject` defines bases and runs. This module does no I/O.
 """
 
 from collections.abc import Iterable, Sequence
@@ -54,8 +54,6 @@ def stretches(runs: Iterable[BackupObject]) -> list[list[BackupObject]]:
 
 class Coverage:
     """The objects of one cluster's backup under one encryption key, and what can be restored from them.
-
-    A *base* is a full backup, and a *run* holds only log entries.
 
     Attributes:
         objects: All objects, sorted by their indices. So are ``bases`` and ``runs``.

@@ -1,4 +1,4 @@
-"""The names of a continuous backup's objects: *bases* (full backups) and *runs* (series of later entries).
+"""The names of a continuous backup's objects.
 
 A name states which range of which log the object holds.
 """
@@ -49,8 +49,8 @@ class Chain(NamedTuple):
     def is_related(self, other: Chain) -> bool:
         """Return True if both chains belong to one group, even if the group's id has changed between them.
 
-        An operator changes the id by a *rebind*, after changing the group's key or parameters. That keeps the
-        cluster id, and for new parameters also the ``family``.
+        An operator changes the id by rebinding the log, after changing the group's key or parameters. That
+        keeps the cluster id, and for new parameters also the ``family``.
         """
         return self.family == other.family or self.cluster == other.cluster
 
@@ -64,7 +64,9 @@ class Chain(NamedTuple):
 class BackupObject(NamedTuple):
     """One object of a continuous backup, a base or a run, as its name describes it.
 
-    *Log time* is the timestamp of an entry, in Unix milliseconds.
+    A *base* is an ordinary backup file of one log: a snapshot and the entries since. A *backup run* holds
+    only entries, and is unrelated to `mosaik.primitives.run`. Times are entries' timestamps (log time), in
+    Unix milliseconds.
 
     Attributes:
         after: The index before its first entry. A base also holds the state at this index.

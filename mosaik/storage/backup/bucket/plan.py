@@ -1,7 +1,7 @@
 """Chooses the objects of a continuous backup that a restore to a given time or log index needs. No I/O.
 
-That time or index is the *point*. A restore is exact or refused. It never chooses among clusters, since the
-latest may be a copy that was restored for a test. And it never ends before the point, as it would at a gap.
+A restore is exact or refused. It never chooses among clusters, since the latest may be a copy that was
+restored for a test. And it never ends before the requested `Point`, as it would at a gap.
 """
 
 from collections.abc import Collection, Sequence

@@ -1,4 +1,4 @@
-"""The format, before encryption, of a *run*: an object of a continuous backup that holds only log entries.
+"""The format, before encryption, of a continuous backup's runs (see `BackupObject`).
 
 ::
 

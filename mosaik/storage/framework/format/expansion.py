@@ -1,12 +1,12 @@
 """Splitting runs (consecutive entries encoded as one record) into single entries, even if they are corrupt.
 
-A *segment* is the stored value that holds such records. A *sealed* entry is encoded with its own checksum.
+`mosaik.storage.framework.format.segments` describes the segments that hold such records.
 
 Theory of operation
 -------------------
 Appends and ordinary reads handle whole runs (`mosaik.primitives.run`). Everything that must be
-exact to the entry, such as truncation, recovery and repair, first *expands* the segment. It then
-works on single sealed entries, each of which has its own checksum.
+exact to the entry, such as truncation, recovery and repair, first expands the segment into single sealed
+entries, each of which has its own checksum.
 
 Expansion never computes a checksum for stored bytes. If a run fails its CRC, each entry is checked
 against the checksum that the leader gave it. An entry that passes is restored byte for byte. An

@@ -1,12 +1,11 @@
-"""The watermark: a file outside the database with a *mark* per log, which says how far it was acknowledged.
+"""The watermark: a file outside the database with a `Mark` per log, which says how far it was acknowledged.
 
 Theory of operation
 -------------------
 Some engines recover from corruption by silently dropping what they cannot read. To detect that, the
-watermark keeps a *mark* for each log, with the id of its last acknowledged entry. A log that ends
-before that entry, or has another entry there, is refused. A lost vote or truncation does not
-shorten the log, so the mark also has the revision of the log's metadata, and older metadata is
-refused.
+watermark keeps the id of each log's last acknowledged entry. A log that ends before that entry, or has
+another entry there, is refused. A lost vote or truncation does not shorten the log, so the mark also has the
+revision of the log's metadata, and older metadata is refused.
 
 The file is a sequence of pairs of slots. Pair 0 is the header, which describes the store. Every
 other pair holds the mark of one log. A slot fits in one sector and is overwritten in place. The two
@@ -17,7 +16,7 @@ Marks lag behind the acknowledgements, so that a commit needs no second sync.
 `Watermark.acknowledge` sets a mark in memory. `Watermark.flush` writes the pending marks with one
 sync, when the writer is idle or the oldest one has waited `MAX_LAG` seconds. A mark that is too low
 only detects less. A mark that is too high would cause a false alarm, so it is lowered durably
-*before* a transaction that removes entries below it.
+before a transaction that removes entries below it.
 
 A log's slot also has its `CommitHint`, which shares the marks' sync. The store only keeps it, and checks
 nothing against it. mosaik 0.15 ignores these bytes, and writes zeros in their place.
@@ -68,7 +67,7 @@ _MAX_SEQUENCE: Final = 1 << 63
 class Header(NamedTuple):
     """The first record of a watermark file, which describes the store.
 
-    An *epoch* is the number of times that a store on a server has been opened.
+    Only a store on a server has epochs; see `HasEpoch`.
 
     Attributes:
         store: The store's id, 16 bytes. It reveals a watermark that belongs to another store.
