@@ -6,7 +6,7 @@ Only a snapshot lets a log be pruned. So a volume on which no snapshot fits stay
 at each snapshot, on a new measurement, because a busy log outruns the periodic one of the status.
 A *hold* keeps entries from being pruned, for the continuous backup or for a member that is catching up.
 
-**All holds together get no more than is spare.** The *spare* bytes are what would still be free once every
+**All holds together get no more than is spare.** The spare bytes are what would still be free once every
 group of the node has written its next snapshot, and the log up to it. Growing holds thus lower their own
 limit, and end at half of what was spare without them. That needs no knowledge of a backend's overhead or free
 pages. The other half is for a growing state, and for RocksDB, whose compactions may copy all that is held.

@@ -1,4 +1,4 @@
-"""Backups of a running group: one file on request, or a continuous upload (*shipping*) of its log.
+"""Backups of a running group: one file on request, or a continuous upload of its log.
 
 * `online` streams a backup file, in the format of `mosaik.storage.backup`.
 * `shipping/` runs the continuous backup, in the format of `mosaik.storage.backup.bucket`. `service`

@@ -5,11 +5,11 @@ changes, so it can be read in slices on the store's thread, between the node's w
 consistent.
 
 If the node has a snapshot, the backup holds the newest one and the entries after it. A backup with history
-starts at the oldest one instead, or at the first entry. The snapshot and the entries are *pinned*, which
-means protected from deletion, while they are read. A pin keeps only a bounded amount of log, so a very slow
-backup fails.
+starts at the oldest one instead, or at the first entry. The snapshot and the entries are protected from
+deletion while they are read. That protection covers only a bounded amount of log, so a very slow backup
+fails.
 
-Several groups are read one after the other, so that only one log is pinned at a time.
+Several groups are read one after the other, so that only one log is protected at a time.
 """
 
 import asyncio
@@ -90,7 +90,7 @@ async def _encode(
     head: BackupHeader, groups: Sequence[RunningGroup], history: bool
 ) -> AsyncGenerator[bytes]:
     encoder = BackupEncoder()
-    start = encoder.start(head)  # It is sent once the first log is pinned.
+    start = encoder.start(head)  # It is sent once the first log is protected from pruning.
     for running in groups:
         async with aclosing(_encode_log(encoder, running, history)) as frames:
             async for frame in frames:

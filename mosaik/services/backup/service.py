@@ -44,8 +44,8 @@ def shipper_of(running: RunningGroup) -> Shipper | None:
 def describe_backup(running: RunningGroup) -> BackupStatus:
     """Return what this member tells a peer about its backup: how far it reaches, and what was erased.
 
-    An operator can *purge* a group, which erases deleted data from every copy, including the backups. A
-    member without a backup has nothing to erase, so it reports the latest purge as done.
+    A purge (`mosaik.services.purge`) must also erase deleted data from the backups. A member without a backup
+    has nothing to erase, so it reports the latest purge as done.
     """
     if (shipper := shipper_of(running)) is None:
         return BackupStatus(erased_index=running.host.applier.sessions.purge.backups_index)

@@ -7,7 +7,7 @@ the replicated state remembers of its past. So a snapshot from that index on is 
 replicated too, and tells each member that it has work to do, however late and by whatever way it learns of
 it. Nothing depends on the caller after that entry.
 
-The members take *turns*, which they claim through the log. In its turn, a member
+The members take turns, which they claim through the log. In its turn, a member
 
 1. ships what a continuous backup lacks, or else stops keeping it. Then it takes ``keep`` snapshots and reads
 each back, so that the usual rules prune the log and delete the others;

@@ -1,8 +1,8 @@
-"""Finds *leftovers*: files in a member's data directory that may still hold deleted data after a purge.
+"""Finds the files in a member's data directory that may still hold deleted data after a purge.
 
 Theory of operation
 -------------------
-No list of leftovers can be complete: moves, rebinds, recoveries and operators all leave files behind.
+No list of such files can be complete: moves, rebinds, recoveries and operators all leave files behind.
 So a file is a *leftover* unless one of these rules accounts for it:
 
 1. It is empty, or has one of mosaik's formats that hold no value, such as the manifest or a watermark.

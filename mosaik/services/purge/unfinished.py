@@ -1,4 +1,4 @@
-"""Prepares a purge of deleted data, by examining timers, tasks and *sweeps* (background jobs on all rows).
+"""Prepares a purge of deleted data, by examining timers, tasks and each unfinished `Sweep`.
 
 Unfinished work may still refer to deleted data. What it no longer needs is erased, and the rest is reported.
 """

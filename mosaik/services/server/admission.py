@@ -58,8 +58,8 @@ class Pass(NamedTuple):
         """Check the key, the credential and the tickets, and return the Unix time when the first expires.
 
         Clients, operators and etcd logins are admitted by this check, and keep their connection only while it
-        passes. ``entry`` is the client's description of itself. It has the *tickets*, which are tokens that a
-        group may require besides the key. It is None for an etcd login, which can present none.
+        passes. ``entry`` is the client's description of itself. It has each `Ticket` that the group may
+        require besides the key. It is None for an etcd login, which can present none.
 
         Raises:
             PermissionDenied: The key was retired, or the credential has expired or was revoked.

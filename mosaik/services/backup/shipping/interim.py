@@ -2,10 +2,9 @@
 
 Theory of operation
 -------------------
-A *base* is a full backup, and a *run* holds the entries that follow. An *interim* base holds a snapshot and
-no entries. It is shipped only once the runs have reached that snapshot, so it adds no point to the backup,
-and deleting it takes none away. It has the name and format of any base. So every release restores from it,
-and deletes it in a purge.
+An *interim base* is a base (see `BackupObject`) that holds a snapshot and no entries. It is shipped only once
+the runs have reached that snapshot, so it adds no point to the backup, and deleting it takes none away. It
+has the name and format of any base. So every release restores from it, and deletes it in a purge.
 
 But an expiry also takes it for any base, and deletes what precedes the base that it has chosen. If another
 member deleted that base at the same time, the points up to the next one would be lost. There is no lock, so

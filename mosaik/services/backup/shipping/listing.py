@@ -1,6 +1,6 @@
 """`Listing`: a member's list of its group's objects in the continuous backup. No I/O.
 
-A *chain* is the objects of one cluster under one group id and one encryption key.
+The objects may belong to more than one `Chain`.
 """
 
 from collections.abc import Iterable, Set

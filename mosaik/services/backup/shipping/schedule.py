@@ -1,4 +1,4 @@
-"""When a continuous backup uploads a *base* (full backup), merges *runs* (entries) and deletes objects.
+"""When a continuous backup uploads a base, merges runs and deletes objects (see `BackupObject`).
 
 This module does no I/O.
 """

@@ -1,7 +1,7 @@
-"""`Upkeep`, which maintains a continuous backup: it adds *bases* (full backups), merges and deletes objects.
+"""`Upkeep`, which maintains a continuous backup: it adds bases, merges runs and deletes objects.
 
 It deletes an object only after it has read the replacement back. The exception is an interim base, a
-temporary one that needs no replacement.
+temporary one that needs no replacement. `BackupObject` defines bases and runs.
 """
 
 import time

@@ -1,9 +1,9 @@
 """A client's queries, from the wait for a current state to the replies with their results.
 
-A strong (linearizable) query waits for a *read barrier*, until this member has applied all that was committed
-(thesis §6.4), and then reads the local state. A weak query does the same if this member is behind the state
-that the client has already seen. That is why a client's reads never go back in time. A follower's statement
-of its term (a *witness*), or a read lease, saves the barrier its heartbeat to the other members.
+A strong (linearizable) query waits for a read barrier (see `Gathering`; thesis §6.4), and then reads the
+local state. A weak query does the same if this member is behind the state that the client has already seen.
+That is why a client's reads never go back in time. The barrier needs no heartbeat to the other members if
+there is a read lease, or a follower's statement of its term (`mosaik.protocol.calls.witness`).
 
 Once a query has been slow, queries leave the steps and wait in the `QueryScheduler`, so that they hold up
 neither this client's commands nor those of others. A long query of a `Machine` leaves them for a thread

@@ -1,4 +1,4 @@
-"""The status problem that *log time*, the clock that timestamps entries, is far from this node's clock."""
+"""The status problem that the clock that timestamps log entries is far from this node's clock."""
 
 from collections.abc import Iterator
 from typing import Final

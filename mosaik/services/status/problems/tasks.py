@@ -1,4 +1,4 @@
-"""The status problems of a `Machine`'s tasks, timers and *sweeps* (background jobs that visit all rows)."""
+"""The status problems of a `Machine`'s tasks, timers and sweeps (see `Sweep`)."""
 
 from collections.abc import Iterator
 from itertools import islice
