@@ -115,7 +115,7 @@ def _lock_exclusively(descriptor: int) -> None:
 class EngineLock(_Lock):
     """A lock that replaces a database library's POSIX lock on a file. Release it after closing the database.
 
-    A process loses its POSIX record locks on a file when it closes *any* descriptor of that file, as a backup
+    A process loses its POSIX record locks on a file when it closes any descriptor of that file, as a backup
     job in the application does. Other programs then assume that the database is unused. This class uses an
     open file description (OFD) lock, which excludes the same programs but is not lost in that way. On a
     system without OFD locks, such as macOS, this class does nothing. Windows does not need it, because its

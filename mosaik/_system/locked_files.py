@@ -13,7 +13,7 @@ the writer closes any other descriptor of the file. That only withdraws the file
 locked again. When a process dies, Linux releases its record locks before its `flock` locks. So the file is
 withdrawn before a successor can lock the store that it describes.
 
-A reader asks for a *write* lock, which needs a writable descriptor. Other users can therefore read and
+A reader asks for a write lock, which needs a writable descriptor. Other users can therefore read and
 test a file, but cannot make it look locked. The directory is in memory, so no call here waits for a disk.
 """
 

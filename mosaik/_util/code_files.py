@@ -1,4 +1,4 @@
-"""Tells whether the files on disk still hold the code that this process runs: its *release*.
+"""Tells whether the files on disk still hold the code that this process runs (see `Release`).
 
 Theory of operation
 -------------------

@@ -6,7 +6,7 @@ A message causes a turn of the driver, and the turn causes sends, a write and ap
 each of these would wait behind all that the application has ready, and would cost a poll of the sockets.
 
 So the callbacks that read a socket, report a write or run turns go through `Microtasks.run`. What they pass
-to `Microtasks.add` is a *microtask*, as in JavaScript. It runs before they return to the loop, in order, and
+to `Microtasks.add` runs like a JavaScript microtask: before they return to the loop, in order, and
 never inside the code that asked for it. Anywhere else, `add` is ``call_soon``.
 
 No microtask starts once a callback has taken `LIMIT`. The rest go to ``call_soon``, all at once and in order,

@@ -1,4 +1,4 @@
-"""Recognizes a *release directory*: the target of a link, such as `current`, that each deploy changes."""
+"""Recognizes a release's directory: the target of a link, such as `current`, that each deploy changes."""
 
 import os
 from contextlib import suppress

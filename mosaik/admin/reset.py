@@ -1,8 +1,8 @@
 """Discards a stopped node's logs, so that the node rejoins their groups as a new replica.
 
-A reset empties logs in the store. It also marks their entries in the *manifest*, the data directory's record
-of which store holds each log, so that the node accepts the empty logs. It has two steps, `plan_reset` and
-`apply_reset`, so that the caller can ask for confirmation in between.
+A reset empties logs in the store. It also marks their entries in the data directory's `Manifest`, so that the
+node accepts the empty logs. It has two steps, `plan_reset` and `apply_reset`, so that the caller can ask for
+confirmation in between.
 
 A log's snapshots are deleted after the log, unless another store of the node may need them.
 

@@ -24,18 +24,18 @@ def compare_stores(
 ) -> Comparison:
     """Benchmark a temporary store for each URL, and return the measurements.
 
-    The baseline is the *bare file*: a plain file that is written and synced directly. If a temporary store
+    The baseline (``bare_file``) is a plain file that is written and synced directly. If a temporary store
     cannot be removed afterwards, a warning is logged.
 
     Args:
         names: The name to show for each URL. If it is empty, the installed file backends are measured.
-        directory: The parent of the bare file, and of each store whose URL has no location.
+        directory: The parent of the baseline's file, and of each store whose URL has no location.
         seconds: The time for all turns together.
         report: Called between turns with the whole seconds that have newly passed. It may raise to stop.
 
     Raises:
         ConfigError: A store holds data. No store was written.
-        OSError: The bare file cannot be written.
+        OSError: The baseline's file cannot be written.
     """
     with ExitStack() as stack:
         own = stack.enter_context(TemporaryDirectory(prefix=PREFIX, dir=directory))

@@ -1,7 +1,7 @@
 """Find the data that a node keeps outside its store, which survives if the store is rolled back.
 
-The node's snapshots hold only committed entries, whether or not the log records them. Its *watermark* is a
-file that says how far the log once reached. A store on a server names the data directory that holds both
+The node's snapshots hold only committed entries, whether or not the log records them. Its `Watermark` file
+says how far the log once reached. A store on a server names the data directory that holds both
 (`StoreMetadata.data_dir`). Recovery only searches that directory and adds to it, because the store may be a
 copy whose original still needs the files.
 """

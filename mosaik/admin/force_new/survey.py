@@ -94,7 +94,7 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 class SurveyedLog(NamedTuple):
     """What reading one surviving store has shown about the group's log.
 
-    A *suspect tail* is a corrupt end of the log, after the last entry that is known to be acknowledged.
+    The log may have a suspect tail; see `GroupLog.suspect`.
 
     Attributes:
         configurations: The log's latest two configurations, since the newer one may be uncommitted. Empty

@@ -9,7 +9,7 @@ succeed, and the store must then hold all of that batch and nothing of the other
 interleaving, so no delay can fail a correct store.
 
 A store that compares first and writes afterwards is wrong only for a moment, which chance may never
-hit. So the first writer is *held* when it reads an attribute of its batch, at each such read in turn,
+hit. So the first writer is held up when it reads an attribute of its batch, at each such read in turn,
 while the second one writes. A correct store may make the second writer wait for the first, so the hold
 ends after a multiple of the time that this store needs for a write.
 

@@ -1,8 +1,8 @@
 """CORR rules: corrupt data is never served and never silently dropped.
 
-Each trial opens a corrupt store in a new process and reads everything. The corruption is *detected*
-if the store raises a `StorageError`, and *harmless* if the contents are unchanged. A crash does not
-count as detection: verifying the store must then report the corruption.
+Each trial opens a corrupt store in a new process and reads everything. The corruption counts as detected if
+the store raises a `StorageError`, and as harmless if the contents are unchanged. A crash does not count as
+detection: verifying the store must then report the corruption.
 """
 
 import random
