@@ -1,5 +1,6 @@
 """The public names, and the cost of importing them."""
 
+import inspect
 import re
 import subprocess
 import sys
@@ -10,6 +11,7 @@ import pytest
 
 import mosaik
 from mosaik import errors
+from tests.golden.interface import public_names
 
 HEAVY = (
     "alembic",
@@ -51,6 +53,22 @@ def test_every_exported_name_can_be_imported() -> None:
     for public in mosaik.__all__:
         assert getattr(mosaik, public) is not None
     assert set(mosaik.__all__) <= set(dir(mosaik))
+
+
+def test_signatures_of_public_names_can_be_inspected() -> None:
+    """Frameworks call `inspect.signature`, which evaluates the annotations that are not quoted."""
+    unresolved = []
+    for path, value in public_names().items():
+        members = inspect.getmembers_static(value) if inspect.isclass(value) else []
+        for name, member in [("", value), *members]:
+            member = getattr(member, "fget", getattr(member, "__func__", member))
+            is_public = not name.startswith("_") or name.endswith("__")
+            if is_public and (inspect.isfunction(member) or inspect.isclass(member)):
+                try:
+                    inspect.get_annotations(member)
+                except NameError as error:
+                    unresolved.append(f"{path}.{name}: {error}")
+    assert unresolved == []
 
 
 def test_tree_of_errors_shows_each_class_under_its_base() -> None:

@@ -25,7 +25,7 @@ class TaskRun(Protocol):
         ...
 
     @property
-    def scheduled_at(self) -> datetime:
+    def scheduled_at(self) -> "datetime":
         """The time at which the task was first due. It is the same in every attempt."""
         ...
 
@@ -35,6 +35,6 @@ class TaskRun(Protocol):
         ...
 
     @property
-    def group(self) -> ThreadGroup:
+    def group(self) -> "ThreadGroup":
         """The group on this node. It has `node_name`, and a `query`, `execute` and `purge` that block."""
         ...

@@ -44,7 +44,7 @@ class MemoryGroup[C, Q, R]:
     async def __aexit__(self, *_: object) -> None:
         await self._async_exit.aclose()
 
-    def __enter__(self) -> blocking.Group[C, Q, R]:
+    def __enter__(self) -> "blocking.Group[C, Q, R]":
         from mosaik import blocking
 
         with ExitStack() as undo:

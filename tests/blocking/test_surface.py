@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from annotationlib import Format
 from importlib import import_module
 from typing import Any, Final, get_args, get_type_hints
 
@@ -74,15 +75,12 @@ def shape(function: Any) -> list[tuple[object, ...]]:
     """Return the parameters and the result, without what makes them asynchronous."""
 
     def plain(annotation: object) -> str:
-        # An annotation is text in a module that postpones its evaluation, and an object elsewhere.
-        text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-        text = re.sub(r"\b[a-z_]+\.|~|Async", "", text)
-        text = text.replace("<class 'Union'>", "UnionType")  # They are one class.
+        text = re.sub(r"\b[a-z_]+\.|Async", "", str(annotation))
         text = re.sub(r"^(?:Pending|Awaitable)\[(.*)\]$", r"\1", text)
         text = text.replace("Iterable[C] | Iterable[C]", "Iterable[C]")
         return text.replace("Generator[bytes, None]", "Generator[bytes]")
 
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     listed = [p for p in signature.parameters.values() if p.name != "self"]
     return [
         (plain(signature.return_annotation),),

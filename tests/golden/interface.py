@@ -21,10 +21,10 @@ from mosaik.cli.app import cli
 from mosaik.config import Config
 from tests.docs.pages import DOCS
 
-__all__ = ["list_commands", "list_names", "list_settings"]
+__all__ = ["list_commands", "list_names", "list_settings", "public_names"]
 
 
-def _public_names() -> dict[str, Any]:
+def public_names() -> dict[str, Any]:
     """Return all that `mosaik` exports or the API reference shows, by dotted path."""
     pages = "".join(page.read_text() for page in (DOCS / "reference" / "api").glob("*.md"))
     found: dict[str, Any] = {}
@@ -38,7 +38,7 @@ def _public_names() -> dict[str, Any]:
 
 def list_names() -> Iterator[str]:
     """Yield every exported name, and then the definition of each class and function among them."""
-    public = _public_names()
+    public = public_names()
     yield from public
     described: set[int] = set()
     for name, value in public.items():

@@ -39,7 +39,7 @@ class ContainerServer(DatabaseServer):
     """
 
     def __init__(
-        self, container: DockerContainer, is_ready: Callable[[str, int], bool] | None = None
+        self, container: "DockerContainer", is_ready: Callable[[str, int], bool] | None = None
     ) -> None:
         self._container = container
         self._is_ready = is_ready or _keeps_connection

@@ -38,7 +38,7 @@ class StorageConformance:
     backend: ClassVar[BackendUnderTest]
     waive: ClassVar[Collection[Guarantee]] = ()
 
-    def pytest_generate_tests(self, metafunc: pytest.Metafunc) -> None:
+    def pytest_generate_tests(self, metafunc: "pytest.Metafunc") -> None:
         """Parametrize the tests by rule and by unclaimed guarantee. pytest calls this hook."""
         claims = claims_of(self.backend.describe())
         claimed = [m for m in Guarantee if m.capability is None or m in claims]

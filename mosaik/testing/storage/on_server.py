@@ -68,5 +68,5 @@ class BackendInContainer(BackendOnServer):
         container: A container that has not been started. Its first exposed port is the server's.
     """
 
-    def __init__(self, url: str, container: DockerContainer) -> None:
+    def __init__(self, url: str, container: "DockerContainer") -> None:
         super().__init__(url, ContainerServer(container))

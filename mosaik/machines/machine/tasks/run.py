@@ -57,7 +57,7 @@ class TaskRun:
         self._group = group
 
     @property
-    def group(self) -> Group[Any, Any, Any]:
+    def group(self) -> "Group[Any, Any, Any]":
         """The group on this node, for example to query the state. Closing it has no effect.
 
         In a task that is a plain function, the group has `query`, `execute` and `purge`, which
