@@ -1,5 +1,7 @@
 """Pydantic models and unions of dataclasses arrive unchanged, and their validators run only once."""
 
+from __future__ import annotations  # as in many applications
+
 import subprocess
 import sys
 from dataclasses import dataclass, make_dataclass

@@ -1,5 +1,7 @@
 """Old code reads what new code writes until a new field is used, and then refuses it."""
 
+from __future__ import annotations  # as in many applications
+
 from collections.abc import Callable
 from dataclasses import dataclass, field, make_dataclass
 from typing import Annotated, Any, TypedDict

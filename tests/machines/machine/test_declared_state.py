@@ -1,5 +1,7 @@
 """The snapshots and digests of a `Machine`'s declared state, and the checks of `MachineHarness`."""
 
+from __future__ import annotations  # as in many applications
+
 import os
 import subprocess
 import sys

@@ -1,5 +1,7 @@
 """What a `Machine` may keep outside its rows: immutable settings, and what is marked as `Local`."""
 
+from __future__ import annotations  # as in many applications
+
 import copy
 import inspect
 import logging

@@ -4,6 +4,8 @@
 # pyright: reportUnknownArgumentType=false, reportUnknownLambdaType=false
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 
+from __future__ import annotations  # as in many applications
+
 from collections import defaultdict, deque
 from dataclasses import InitVar, dataclass, field, is_dataclass
 from datetime import datetime, time
