@@ -26,9 +26,6 @@ METRIC_TABLES: Final = {
 }
 #: What the table shows for the fields of a remedy whose names say too little.
 FIELDS: Final = {
-    "short": "ID",
-    "advice": "`mosaik status` has the advice for the case at hand.",
-    "remedy": "`mosaik status` has the remedy for that limit.",
     "last_resort": "see `mosaik recover`, or for a group in memory, stop all nodes and start them again",
 }
 
@@ -48,14 +45,18 @@ def metrics(table: str) -> Iterator[str]:
 
 
 def problems() -> Iterator[str]:
-    """Yield the table of all problems."""
+    """Yield the table of all problems, with the remedies of the critical ones."""
     assert MEANINGS.keys() <= CATALOG.keys()
-    yield "| Code | Severity | Fails `--wait` | Meaning | Remedy |"
-    yield "|---|---|---|---|---|"
+    yield "| Code | Severity | Fails `--wait` | Meaning |"
+    yield "|---|---|---|---|"
     for code, (severity, message, remedy) in CATALOG.items():
         fails = "no" if code in BACKGROUND_PROBLEMS else "yes"
-        meaning = _to_markdown(MEANINGS.get(code, message))
-        yield f"| `{code}` | {severity} | {fails} | {meaning} | {_to_markdown(remedy)} |"
+        text = MEANINGS.get(code, message)
+        if procedure := re.search(r'"[^"]+" in the runbook', remedy):
+            text += f" See {procedure[0]}."
+        elif severity == "critical" and not re.search(r'See "[^"]+" in the runbook', text):
+            text += f" {remedy}"
+        yield f"| `{code}` | {severity} | {fails} | {_to_markdown(text)} |"
 
 
 def _to_markdown(text: str) -> str:
