@@ -11,7 +11,8 @@ Such a comment has one line for each of `COLUMNS` that applies, and an indented 
 
 Braces hold an expression in the names of that module and of `_Names`, optionally with the format `size` or
 `percent`. A link starts at the top of the repository. A limit whose metric is one of the status's `LIMITS`
-gets its remedy from there. To publish a limit, also add its constant to `TABLES`.
+gets its warning from there, and that warning has the remedy. A table shows a metric beside its warning.
+To publish a limit, also add its constant to `TABLES`.
 """
 
 import inspect
@@ -184,6 +185,7 @@ TABLES: Final[Mapping[str, Mapping[str, Sequence[str]]]] = {
         ),
     },
 }
+_SIGNS: Final = "Warning (metric)"
 _UNITS: Final = {"TiB": 2**40, "GiB": 2**30, "MiB": 2**20, "KiB": 2**10}
 
 
@@ -246,15 +248,20 @@ def read(constants: Sequence[str]) -> tuple[list[dict[str, str]], list[str]]:
         else:
             rows[-1][heading] = text
     for row in rows:
-        if measured := LIMITS.get(row.get("Metric", "").strip("`")):
+        if row.get("Metric", "").strip("`") in LIMITS:
             row.setdefault("Warning", "`limit_nearly_reached`")
-            row["Remedy"] = measured[-1]
+            row["Remedy"] = "In the warning"
     return rows, notes
 
 
 def _table(constants: Sequence[str]) -> str:
     rows, notes = read(constants)
     columns = [name for name in COLUMNS if any(name in row for row in rows)]
+    if "Warning" in columns:
+        columns = [_SIGNS if name == "Warning" else name for name in columns if name != "Metric"]
+        for row in rows:
+            metric = f" ({row['Metric']})" if "Metric" in row else ""
+            row[_SIGNS] = (row.get("Warning", "") + metric).strip()
     lines = [f"| {' | '.join(columns)} |", "|---" * len(columns) + "|"] if rows else []
     lines += [f"| {' | '.join(row.get(name, '') for name in columns)} |" for row in rows]
     return "\n".join([*lines, "", *(f"- {note}" for note in notes)]).strip()
