@@ -20,6 +20,8 @@ from tests.docs.pages import DOCS, PAGES, README, ROOT
 NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash", "ini", "sql", "diff"}
 #: These run the simulator, start processes or wait for default timeouts.
 SLOW_PAGES = {"testing.md", "search-for-bugs.md", "join-a-group.md"}
+#: Code that leaves a log in the working directory.
+KEEPS_DATA = re.compile(r"data_dir=|with_log_storage\(|\bCluster\(")
 FENCE = re.compile(r"^ *```(.*)$", re.MULTILINE)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
@@ -53,6 +55,26 @@ def test_python_blocks_of_a_page_run_in_order(
 ) -> None:
     if page.name == "monitor.md":  # A global provider would stay for all later tests.
         monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
+    run_blocks(page)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "page",
+    [
+        page
+        for page in PAGES
+        if page != README and any(KEEPS_DATA.search(str(it.parsed)) for it in blocks(page))
+    ],
+    ids=name,
+)
+def test_page_that_keeps_data_runs_again_on_that_data(page: Path, empty_directory: Path) -> None:
+    run_blocks(page)
+    assert any(empty_directory.iterdir())
+    run_blocks(page)
+
+
+def run_blocks(page: Path) -> None:
     namespace: dict[str, Any] = {"__name__": "__main__"}
     with asyncio.Runner() as runner:
         for block in blocks(page):
