@@ -59,11 +59,11 @@ nav:
       - index.md
       - Tutorial: tutorial.md
       - how-to/join-a-group.md
+      - how-to/write-a-state-machine.md
       - how-to/choose-storage.md
       - how-to/write-a-store.md
       - how-to/test-crash-recovery.md
   - Build a service:
-      - how-to/write-a-state-machine.md
       - how-to/build-a-web-service.md
       - how-to/run-in-your-server.md
       - how-to/use-a-client.md
