@@ -41,7 +41,9 @@ def readme_block(containing: str) -> str:
 def test_readme_program_counts_to_two(tmp_path: Path, backend: str) -> None:
     if backend == "rocksdb":
         pytest.importorskip("rocksdict")
-    program = readme_block('with_log_storage("sqlite")').replace("sqlite", backend)
+    program = readme_block(").join()").replace(
+        ").join()", f').with_log_storage("{backend}").join()'
+    )
     home = tmp_path / "René Roy"
     home.mkdir()
     (home / "tally.py").write_text(program)
