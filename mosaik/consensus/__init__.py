@@ -12,15 +12,14 @@ passes inputs and the time to `Consensus.step`, and carries out the `Effects` th
 
 These terms are used throughout the package:
 
-* A *peer* is a node of the group, and a *bond* is the connection to a peer.
-* A *replica* is a node's copy of the log. A replica that erases its log on purpose continues as a new
-  *incarnation*, with a new id.
+* `mosaik.primitives.membership` defines a peer, and a volatile or durable replica.
+* A *bond* is the connection to a peer.
+* A replica that erases its log on purpose continues as a new *incarnation*, with a new id.
 * A *cluster* is the set of replicas that share one log. A group normally has exactly one. To *bootstrap* is
   to create a cluster, and a replica that belongs to none is *uninitialized*.
 * The configuration is the log entry that lists the members: the voters, and the learners, which receive the
   log but have no vote.
 * `HardState` is what a replica stores beside its entries, such as its term and its vote.
-* A *volatile* replica keeps its log only in memory. Any other replica is *durable*.
 """
 
 from mosaik.consensus.effects import LAST_VOTER as LAST_VOTER

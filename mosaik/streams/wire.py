@@ -4,8 +4,8 @@ The consumer dials and sends `Subscribe`. The producer answers with `Accept`, or
 reason. Then the producer sends `ItemBatch` and `Progress`, and the consumer sends `Credit`.
 
 A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid within
-one *incarnation*: a random id that each new producer chooses. The digest of the producer's whole item type
-follows the random bytes.
+one *producer incarnation*: a random id that each new producer chooses. The digest of the producer's whole
+item type follows the random bytes.
 """
 
 from typing import Annotated, Final

@@ -1,6 +1,6 @@
 """Serves the requests that wait on this member for the state machine's events, such as a key's changes.
 
-Each event has a *revision*, which is its position in the machine's history of events.
+`mosaik.state_machine.protocol.events` defines events and their revisions.
 
 Theory of operation
 -------------------

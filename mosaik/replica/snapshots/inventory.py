@@ -2,8 +2,8 @@
 
 Theory of operation
 -------------------
-A snapshot is first durable in the snapshot store, then *pending* while the core records it in the
-log, and then *recorded*. Only the log's durable record says which snapshot a restart needs. So a file
+A snapshot is first durable in the snapshot store, then pending while the core records it in the
+log, and then recorded. Only the log's durable record says which snapshot a restart needs. So a file
 is deleted only when it is neither recorded nor pending, and nothing is deleted while a file is being
 written. After a crash or a failed write, the record is read again and the rest are leftovers.
 
