@@ -15,7 +15,17 @@ from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import (
+    Any,
+    Literal,
+    TypeAliasType,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 import msgspec
 import pytest
@@ -100,6 +110,8 @@ def is_signing_key(cls: type[Any]) -> bool:
 
 
 def sample(of: Any) -> Any:
+    if isinstance(of, TypeAliasType):
+        return sample(of.__value__)
     origin, args = get_origin(of) or of, get_args(of)
     if origin in SAMPLES:
         return SAMPLES[origin]
