@@ -20,6 +20,7 @@ from pytest_asyncio import is_async_test
 from mosaik._system.limits import raise_open_files_limit
 from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import ConfigError
+from mosaik.machines.machine.evaluation import budget
 from mosaik.replica.bonds import bootstrap_guard
 from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.registry import Rule
@@ -128,7 +129,11 @@ def choose_clock(request: pytest.FixtureRequest) -> Generator[None]:
         and not test.nodeid.startswith(REAL_TIME)
         and not test.get_closest_marker("real_time")
     )
-    with virtual_time() if is_virtual else nullcontext():
+    with virtual_time() if is_virtual else nullcontext(), pytest.MonkeyPatch.context() as patch:
+        if is_virtual and not test.get_closest_marker("time_limit"):
+            # A command's time limit follows the short election timeout, but counts real CPU time. A virtual
+            # machine may count a stall of its host as that.
+            patch.setattr(budget, "_MIN_SECONDS", 2.0)
         yield
 
 

@@ -27,7 +27,7 @@ from tests.support.members import SERVING, AnyGroup, Members
 from tests.support.probes import port_of, requests_of
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow_variants
+pytestmark = [pytest.mark.slow_variants, pytest.mark.time_limit]
 
 SLOW = 0.1
 #: The label of each slow call that has run. The caller chooses it.
