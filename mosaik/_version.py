@@ -1,3 +1,3 @@
 """The version of mosaik, in a module that every layer may import."""
 
-__version__ = "0.18.0.dev0"
+__version__ = "0.18.0"

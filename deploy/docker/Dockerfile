@@ -1,4 +1,4 @@
-# Build from the repository's root:  docker build -f deploy/docker/Dockerfile -t mosaik:0.18.0.dev0 .
+# Build from the repository's root:  docker build -f deploy/docker/Dockerfile -t mosaik:0.18.0 .
 FROM python:3.14-slim AS build
 
 # Every backend, and whatever else the guides use on a node. For a smaller image, name fewer:

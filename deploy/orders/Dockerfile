@@ -1,6 +1,6 @@
 # Build mosaik's image first. Then, from the repository's root:
 #   docker build -f deploy/orders/Dockerfile -t orders:1 examples/orders
-FROM mosaik:0.18.0.dev0
+FROM mosaik:0.18.0
 
 USER 0
 # mosaik's lock has the versions of these packages. For other packages, add a lock of your own.
