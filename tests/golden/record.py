@@ -22,6 +22,7 @@ from tests.golden import IS_DEVELOPMENT, RECORDED, RELEASE
 from tests.golden.background import record_background
 from tests.golden.fields import list_fields
 from tests.golden.frames import list_frames
+from tests.golden.indexes import record_indexes
 from tests.golden.interface import list_commands, list_names, list_settings
 from tests.golden.large_tables import record_large_tables
 from tests.golden.messages import list_samples
@@ -59,6 +60,7 @@ def _record_nodes(archive: Path) -> None:
             assert mosaik([*command, *encryption_options(variant)]) == 0
         asyncio.run(record_background(Path("background")))
         asyncio.run(record_large_tables(Path("large-tables")))
+        asyncio.run(record_indexes(Path("indexes")))
         with tarfile.open(archive, "w:xz") as file:
             for name in sorted(os.listdir()):
                 file.add(name, filter=_without_owner)
