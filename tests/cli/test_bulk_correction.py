@@ -45,6 +45,7 @@ class Job:
 class User(BaseModel):
     password: SecretStr
     is_locked: bool = False
+    job: Job | None = None
 
 
 class Shop(Machine, name="shop"):
@@ -315,3 +316,15 @@ async def test_without_a_hook_other_fields_stay_as_they_are_and_rows_share_no_va
     line = """set orders --where '_key>0' --field 'notes=["late"]'"""
     assert await tool.counts(line) == {"matched": 2, "changed": 2}
     assert await tool.group.query(Orders.get()) == [([1, 0], ["late"]), ([2, 0], ["late"])]
+
+
+async def test_path_through_none_is_refused_with_that_cause(tool):
+    await tool.run("set users --where is_locked=false --field job.priority=1 --yes", 1)
+    assert "the path leads through None" in tool.err
+
+
+@pytest.mark.parametrize(("sign", "rows"), [("==", 0), ("!==", 12)])
+async def test_doubled_equals_sign_is_pointed_out_before_a_deletion(tool, sign, rows):
+    await tool.run(f"delete jobs --where queue{sign}mail --dry-run")
+    assert f"Found {rows} rows" in tool.out
+    assert "a second = is part of the VALUE" in tool.err

@@ -224,6 +224,8 @@ class RowEditor:
             raise _Unfit("there is no such row or field; to add it, give its whole value")
         if "" in fields:
             raise _Unfit("it is set twice")
+        if old is None:
+            raise _Unfit("the path leads through None; set that whole field, or leave the row out")
         inner: dict[str, dict[str, str]] = defaultdict(dict)
         for path, text in fields.items():
             name, _, rest = path.partition(".")
