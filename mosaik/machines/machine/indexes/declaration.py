@@ -298,9 +298,9 @@ def _require_types(
     if kept != optional and not (is_unique or skips_none):
         name = next(compress(mark._fields, map(ne, kept, optional, strict=True)))  # pyright: ignore[reportPrivateUsage]
         raise ConfigError(
-            f"{own.where} is an index by {name!r}, which may be None. To hold those records, declare it "
-            f"as {table(optional)}. To leave them out, pass skip_none=True to IndexOf, which needs no "
-            "rebuild of an index that has left them out so far"
+            f"{own.where} is an index by {name!r}, which may be None. To leave those records out, pass "
+            "skip_none=True to IndexOf, which needs no rebuild of an index that has left them out so far. "
+            f"To hold them, declare it as {table(optional)}"
         )
     if skips_none and any(kept) and kept == optional:
         raise ConfigError(

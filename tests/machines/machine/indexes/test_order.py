@@ -80,7 +80,7 @@ def test_missing_step_and_missing_list_count_as_none():
     [
         (
             [index("tuple[int, str]", "'-due'")],
-            r"'-due', which may be None.* Table\[tuple\[int \| None, str\], str\].* skip_none=True",
+            r"'-due', which may be None.* skip_none=True.* Table\[tuple\[int \| None, str\], str\]",
         ),
         ([field("x: typing.Literal[1, None] = 1"), index("tuple[int, str]", "'x'")], "may be None"),
         (
