@@ -1,15 +1,15 @@
-"""``python -m bench.summary`` draws the README's chart from the results that ``RESULTS.md`` records.
+"""``python -m bench.summary`` makes the README's ratios and chart from the results in ``RESULTS.md``.
 
-It measures nothing, so the chart always agrees with the table "Whole applications".
+It measures nothing, so they always agree with the table "Whole applications".
 """
 
 from pathlib import Path
 from typing import Final
 
 from bench.chart import draw_summary
-from bench.report import DOCS, RESULTS, read, table_rows
+from bench.report import DOCS, RESULTS, ROOT, read, table, table_rows, write
 
-__all__ = ["PICTURE", "draw"]
+__all__ = ["PICTURE", "draw", "ratios"]
 
 PICTURE: Final = DOCS / "images" / "summary.svg"
 
@@ -36,17 +36,44 @@ _BARS: Final = {
 }
 
 
+def _rates() -> dict[tuple[object, object], dict[str, float]]:
+    """Return the calls per second of each bar, in each row that has measured all of them."""
+    return {
+        (row["calls per second"], row["conditions"]): {
+            label: float(row[column]) for label, column in _BARS.items()
+        }
+        for row in table_rows(read(RESULTS, "applications"))
+        if all(row.get(column) for column in _BARS.values())
+    }
+
+
+def ratios() -> str:
+    """Return a Markdown table of an embedded member's rate as a multiple of each peer's."""
+    peers = [label for label in _BARS if not label.startswith("mosaik")]
+    found = {
+        cells: [rates["mosaik, embedded"] / rates[peer] for peer in peers]
+        for cells, rates in _rates().items()
+    }
+    lost = [str(sum(it < 1 for it in column)) for column in zip(*found.values(), strict=True)]
+    lines = [
+        ["mosaik's rate as a multiple of", *peers],
+        *([title, *map(_times, found[cells])] for title, cells in _PANELS.items()),
+        [f"Workloads that mosaik loses, of all {len(found)}", *lost],
+    ]
+    return table(lines, labels=1)
+
+
+def _times(ratio: float) -> str:
+    return f"{ratio:.2f}" if ratio < 1 else f"**{ratio:.1f}**"
+
+
 def draw(path: Path = PICTURE) -> None:
     """Write the chart as an SVG file. The recorded table must have a column for each bar."""
-    text = read(RESULTS, "applications")
-    rows = {(it.get("calls per second"), it.get("conditions")): it for it in table_rows(text)}
-    panels = {
-        title: {label: float(rows[cells][column]) for label, column in _BARS.items()}
-        for title, cells in _PANELS.items()
-    }
-    machine = text.splitlines()[0]
+    rates, machine = _rates(), read(RESULTS, "applications").splitlines()[0]
+    panels = {title: rates[cells] for title, cells in _PANELS.items()}
     draw_summary(path, panels, f"All processes share one machine and its disk.\n{machine}")
 
 
 if __name__ == "__main__":
     draw()
+    write(ROOT / "README.md", "ratios", ratios())

@@ -37,7 +37,7 @@ from bench.load import ClosedLoop, Sample
 from bench.overload import compare as overload
 from bench.overload.producers import NUMBERS_PER_SOURCE
 from bench.processes import ClientFailed, NotRun
-from bench.report import ROOT, Report
+from bench.report import ROOT, Report, read
 from tests.platforms import needs_linux, needs_posix
 
 SERVER = os.environ.get("MOSAIK_TEST_POSTGRES_URL", "")
@@ -214,13 +214,24 @@ async def test_bank_passes_audit_after_conflicting_transfers_and_busy_reads(name
 
 
 @pytest.mark.slow
-def test_readme_chart_shows_the_recorded_results(tmp_path: Path) -> None:
+def test_readme_shows_the_recorded_results(tmp_path: Path) -> None:
     """If this fails after ``make bench`` has updated its table, run ``python -m bench.summary``."""
     summary.draw(fresh := tmp_path / "summary.svg")
     label = re.compile(r">([^<]+)</text>")
     drawn, committed = (label.findall(it.read_text("utf-8")) for it in (fresh, summary.PICTURE))
     assert "PostgreSQL" in drawn
     assert drawn == committed
+    assert read(ROOT / "README.md", "ratios") == summary.ratios()
+
+
+def test_readme_ratios_divide_the_embedded_rate_by_each_peers(monkeypatch):
+    rates = {"mosaik, embedded": 300, "mosaik, own process": 1, "PostgreSQL": 1200, "etcd": 200}
+    rates["PySyncObj (no fsync)"] = 400
+    monkeypatch.setattr(summary, "_rates", lambda: {1: rates, 2: rates | {"etcd": 301}})
+    monkeypatch.setattr(summary, "_PANELS", {"a": 1})
+    shown, lost = summary.ratios().replace(" ", "").splitlines()[2:]
+    assert shown == "|a|0.25|**1.5**|0.75|"
+    assert lost.endswith("ofall2|2|1|2|")
 
 
 @pytest.mark.parametrize(
