@@ -91,6 +91,9 @@ def test_creation_that_another_node_overtakes_keeps_its_log_and_may_be_retried(
 
 def dropping_first(create_tables):
     def create_anew(connection, url):
+        # Otherwise the other node waits for MySQL's lock on a name, or its guard prevents the drop.
+        connection.exec_driver_sql("COMMIT")
+        connection.exec_driver_sql("SET foreign_key_checks = 0")
         schema.metadata.drop_all(connection)
         schema.metadata.create_all(connection)
         create_tables(connection, url)
