@@ -323,8 +323,9 @@ async def test_path_through_none_is_refused_with_that_cause(tool):
     assert "the path leads through None" in tool.err
 
 
-@pytest.mark.parametrize(("sign", "rows"), [("==", 0), ("!==", 12)])
-async def test_doubled_equals_sign_is_pointed_out_before_a_deletion(tool, sign, rows):
-    await tool.run(f"delete jobs --where queue{sign}mail --dry-run")
-    assert f"Found {rows} rows" in tool.out
+async def test_doubled_equals_sign_deletes_no_row(tool):
+    await tool.run("delete jobs --where queue==mail --yes")
     assert "a second = is part of the VALUE" in tool.err
+    await tool.run("delete jobs --where queue!==mail --yes", 2)
+    assert "write FIELD!=VALUE" in tool.err
+    assert await tool.with_priority(0) == [*range(12)]
